@@ -3,7 +3,7 @@
 //! An empty node cannot tell a first start from a lost disk, so it probes the other initial members:
 //!
 //! - If one of them belongs to a cluster, the node adopts that cluster. It starts as a voter only if its own incarnation is among the founders.
-//!   Otherwise it has lost its data, and rejoins as described in `behind.rs`.
+//!   Otherwise it has lost its data, and rejoins as described in `storage/rollback.rs`.
 //! - If all of them are empty, the member with the lowest id (the coordinator) forms a cluster with a random id. The others adopt it.
 //!
 //! The coordinator asks every member twice. An incarnation never becomes empty again, so two equal answers from each member prove that all were
@@ -15,7 +15,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use crate::seal::seal;
+use crate::types::mac::seal;
 use crate::types::{ClusterId, NodeId};
 
 /// The identity of a cluster, as each member stores it.

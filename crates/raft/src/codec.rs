@@ -44,10 +44,10 @@ use std::sync::Arc;
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 
 use crate::config::MAX_PRIORITY;
-use crate::entry::{Entry, Membership, Payload};
-use crate::level::Level;
-use crate::membership::MAX_ADDRESS_BYTES;
-use crate::message::{Envelope, Ground, Loss, Message, Standing};
+use crate::membership::change::MAX_ADDRESS_BYTES;
+use crate::types::entry::{Entry, Membership, Payload};
+use crate::types::level::Level;
+use crate::types::message::{Envelope, Ground, Loss, Message, Standing};
 use crate::types::{EntryId, Index, MAX_NUMBER, NodeId, Term};
 
 /// Why bytes could not be decoded.

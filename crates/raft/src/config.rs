@@ -2,8 +2,8 @@
 
 use std::collections::BTreeMap;
 
-use crate::level::Level;
 use crate::types::NodeId;
+use crate::types::level::Level;
 
 /// The protocol settings of one node. [`Config::validate`] checks that they fit together.
 #[derive(Clone, PartialEq, Eq, Hash, Debug)]
@@ -44,9 +44,9 @@ pub struct Config {
     pub max_clock_skew_ms: u64,
     /// The feature level that this binary supports, sent to the leader in each heartbeat response. The protocol only carries the number.
     pub features: Level,
-    /// The longest time, in ticks, that a newly started node waits for the other voters to accept its connections before it votes (`behind.rs`).
+    /// The longest time, in ticks, that a newly started node waits for the other voters to accept its connections before it votes (`storage/rollback.rs`).
     pub greeting_ticks: u64,
-    /// The secret key from this node's data directory. The node uses it to create and verify keyed hashes ([`seal`](crate::seal)).
+    /// The secret key from this node's data directory. The node uses it to create and verify keyed hashes ([`seal`](crate::types::mac)).
     pub seal_key: u128,
     /// Leases, with which a leader answers reads without a heartbeat round (thesis 6.4.1). `None`: every read waits for a round, and this
     /// node gives no promises to leaders.

@@ -5,13 +5,13 @@
 
 use std::sync::Arc;
 
-use crate::entry::{Membership, Payload};
+use crate::event::Fact;
 use crate::log::Log;
-use crate::progress::{Progress, Sending};
 use crate::raft::Raft;
-use crate::ready::Fact;
+use crate::replication::progress::{Progress, Sending};
 use crate::role::{Leader, RoleState};
 use crate::status::Role;
+use crate::types::entry::{Membership, Payload};
 use crate::types::{EntryId, Index, NodeId};
 
 impl Raft {

@@ -15,7 +15,7 @@
 //! (pre-vote). Only then does it raise the term, vote for itself and ask for votes. A node votes once per term, and only for a candidate whose log is
 //! at least as new as its own. It ignores candidates while it hears from a leader.
 //!
-//! A follower whose leader refuses connections starts its pre-vote at once, because the leader's process has probably died (`failover.rs`).
+//! A follower whose leader refuses connections starts its pre-vote at once, because the leader's process has probably died (`election/failover.rs`).
 //!
 //! A leader steps down if no quorum has answered for an election timeout (check-quorum). It also steps down if its own disk hangs for four election
 //! timeouts and the other nodes form a quorum without it. With pre-vote, a partly isolated node cannot depose a leader. With check-quorum, a partly
@@ -72,86 +72,28 @@
 //! define data never import the modules that implement behaviour. Start with `raft.rs` if you know Raft. `invariants.rs` lists all invariants on one
 //! page.
 
-// Vocabulary: ids, entries, messages, limits.
-pub mod types;
-
-pub mod level;
-
-pub mod entry;
-
-pub mod membership;
-
-pub mod message;
-
-pub mod snapshot;
-
-pub mod config;
-
-// The modules below define the interface of the Raft core: its inputs, its outputs and its status.
-pub mod ready;
-
-pub mod stored;
-
-pub mod status;
-
-// The modules from `log` to `state` define the in-memory state of a node.
-mod log;
-
-mod damage;
-
-mod role;
-
-mod progress;
-
-mod read_index;
-
-mod state;
-
-// The modules from `raft` to `invariants` implement the behaviour of a node. `raft` is the entry point and calls the others.
-pub mod raft;
-
-mod claims;
-
-mod election;
-
-mod failover;
-
-mod donation;
-
-mod follower;
-
-mod leader;
-
-mod changes;
-
-mod transfer;
-
-mod watch;
-
-mod fitness;
-
-mod lease;
-
-mod log_time;
-
-mod install;
-
-mod pause;
-
-mod repair;
-
-mod behind;
-
-// What a node with an empty data directory does before it runs Raft.
 pub mod bootstrap;
-
-pub mod invariants;
-
-// Helper modules for quorum calculation, keyed hashes, binary encoding and random numbers.
-pub mod quorum;
-
-pub mod seal;
-
 pub mod codec;
-
+pub mod config;
+mod election;
+mod event;
+pub mod invariants;
+mod log;
+pub mod membership;
+pub mod quorum;
+pub mod raft;
+mod read;
+pub mod ready;
+mod replication;
 mod rng;
+mod role;
+pub mod status;
+mod storage;
+pub mod types;
+mod validate;
+
+pub use config::Config;
+pub use raft::Raft;
+pub use ready::{Input, Ready};
+pub use storage::stored;
+pub use types::{entry, level, mac, message, snapshot};

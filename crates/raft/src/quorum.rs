@@ -3,8 +3,8 @@
 
 use std::collections::BTreeSet;
 
-use crate::entry::Membership;
 use crate::types::NodeId;
+use crate::types::entry::Membership;
 
 /// The result of counting the votes or pre-votes of an election.
 #[derive(Copy, Clone, PartialEq, Eq, Debug)]

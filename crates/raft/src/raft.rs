@@ -1,20 +1,26 @@
 //! The entry point of the protocol: `step` takes an input, and `ready` returns the actions that follow from all inputs of a turn.
 //!
 //! This file holds the rules for all messages, independent of the role: how terms are compared and adopted (thesis 3.3). The handling of
-//! messages of the current term is in `election.rs`, `follower.rs` and `leader.rs`.
+//! messages of the current term is in `election/vote.rs`, `replication/follower.rs` and `replication/leader.rs`.
 
 use crate::config::Config;
-use crate::entry::{Entry, HardState};
+use crate::election::failover::{EarlyRequest, Suspicion};
+use crate::election::health::Fitness;
+use crate::event::Fact;
 use crate::log::Log;
-use crate::message::{Envelope, Ground, Message};
-use crate::progress::{Progress, Sending};
-use crate::ready::{Barrier, Fact, Input, Ready, Write};
+use crate::read::lease::Promised;
+use crate::ready::{Barrier, Input, Ready, Write};
+use crate::replication::progress::{Progress, Sending};
 use crate::rng::Rng;
 use crate::role::RoleState;
-use crate::snapshot::SnapshotMeta;
-use crate::state::{EarlyRequest, Fitness, Greeting, Pause, Promised, Repair, Suspicion};
 use crate::status::{PeerState, PeerStatus, Role, Status};
-use crate::stored::Stored;
+use crate::storage::disk_full::Pause;
+use crate::storage::repair::Repair;
+use crate::storage::rollback::Greeting;
+use crate::storage::stored::Stored;
+use crate::types::entry::{Entry, HardState};
+use crate::types::message::{Envelope, Ground, Message};
+use crate::types::snapshot::SnapshotMeta;
 use crate::types::{EntryId, Index, NodeId, Term, WriteNumber};
 
 /// The Raft protocol of one node. It is synchronous and deterministic: the same inputs always give the same outputs.

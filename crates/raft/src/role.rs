@@ -1,9 +1,13 @@
 //! The four roles (thesis figure 3.3 and 9.6). Each role has its own state, so that code for one role cannot read the state of another.
 
-use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::collections::BTreeMap;
 
-use crate::progress::Progress;
-use crate::read_index::Reads;
+use crate::election::leader_health::Watch;
+use crate::election::transfer::Transfer;
+use crate::log::time::Clocks;
+use crate::read::lease::Lease;
+use crate::read::read_index::Reads;
+use crate::replication::progress::Progress;
 use crate::status::Role;
 use crate::types::{Index, NodeId};
 
@@ -61,65 +65,6 @@ pub(crate) struct Leader {
     pub(crate) lease: Lease,
 }
 
-/// A leadership transfer that is under way (`transfer.rs`).
-#[derive(Copy, Clone, PartialEq, Eq, Hash, Debug)]
-pub(crate) struct Transfer {
-    /// The ticket of the operator's request for this leadership transfer. `None` if the leader started the transfer on its own.
-    pub(crate) ticket: Option<u64>,
-    /// The node that is to become the leader. If this successor cannot take over and `is_named` is false, the leader may choose a different successor.
-    pub(crate) to: NodeId,
-    /// Whether the leader is forbidden to switch to a different successor. True if the operator named the successor, or if the leader started this
-    /// transfer because the successor would be a better leader.
-    pub(crate) is_named: bool,
-    /// The successor can take over now: the leader takes no proposals until the transfer ends.
-    pub(crate) has_begun: bool,
-    /// For how many ticks the leader has waited for a successor that can take over.
-    pub(crate) waited_ticks: u64,
-    /// For how many ticks the leader has refused proposals because of this transfer.
-    pub(crate) elapsed_ticks: u64,
-}
-
-/// The measurements by which a leader decides whether another node should lead (`watch.rs`).
-#[derive(Clone, PartialEq, Eq, Hash, Debug, Default)]
-pub(crate) struct Watch {
-    /// For how many ticks this node has led.
-    pub(crate) led_ticks: u64,
-    /// For how many ticks the commit index has not advanced although the log has uncommitted entries.
-    pub(crate) uncommitted_ticks: u64,
-    /// Set while the leader's disk lags behind the commit index: the commit index when the lag began, and the ticks since then. Cleared
-    /// once the disk reaches that index.
-    pub(crate) behind: Option<(Index, u64)>,
-    /// A score for how slow the leader's disk is. It rises in each tick in which the disk has long been behind the commit index, and otherwise falls.
-    pub(crate) behind_ticks: u64,
-    /// The reason, if the leader hands over on its own decision.
-    pub(crate) giving_way: Option<&'static str>,
-}
-
-/// The leader's state for comparing the members' wall clocks (`log_time.rs`). The last clock reading of each peer is in `Progress`.
-#[derive(Clone, PartialEq, Eq, Hash, Debug, Default)]
-pub(crate) struct Clocks {
-    /// The latest time that the wall clocks of a quorum have reached, in milliseconds since 1970; 0 until a quorum has reported its clocks.
-    pub(crate) reached_ms: u64,
-    /// When the leader sent a heartbeat that a quorum has since answered, in milliseconds since the election. The answers carry the peers' wall clock
-    /// readings. The leader uses this send time to compute the maximum age of those readings.
-    pub(crate) read_after_ms: u64,
-    /// The number and the send time of a heartbeat round. Once a quorum has answered that round, the send time is stored in `read_after_ms`.
-    pub(crate) timed_round: Option<(u64, u64)>,
-    /// The round number of the last periodic heartbeat, and the leader's wall clock when it was sent. Used to tell whether a heartbeat response is
-    /// recent enough to measure clock skew.
-    pub(crate) asked: (u64, u64),
-    /// The members whose clocks were last reported as wrong.
-    pub(crate) off: BTreeSet<NodeId>,
-}
-
-/// The send times of a leader's heartbeat rounds, from which the lease is measured (`lease.rs`). The peers' promises are in `Progress`.
-#[derive(Clone, PartialEq, Eq, Hash, Debug, Default)]
-pub(crate) struct Lease {
-    /// Pairs of a heartbeat round and its send time, by the leader's clock in microseconds. A round that is not recorded uses the send time of the
-    /// last recorded round before it. Invariant: rounds and times rise.
-    pub(crate) rounds: VecDeque<(u64, u64)>,
-}
-
 impl RoleState {
     /// The state of this leader.
     ///
@@ -151,67 +96,3 @@ impl RoleState {
         }
     }
 }
-
-impl Transfer {
-    /// A leadership transfer to the node `to` that has not begun yet.
-    pub(crate) fn new(ticket: Option<u64>, to: NodeId, is_named: bool) -> Transfer {
-        Transfer { ticket, to, is_named, has_begun: false, waited_ticks: 0, elapsed_ticks: 0 }
-    }
-}
-
-impl Watch {
-    /// Advances the leader's tick counters by `elapsed`. `behind_ticks` measures how long the leader's disk lags behind the commit index. It ignores
-    /// lags shorter than `bound` ticks.
-    pub(crate) fn on_tick(&mut self, elapsed: u64, bound: u64) {
-        self.led_ticks = self.led_ticks.saturating_add(elapsed);
-        match &mut self.behind {
-            Some((_, ticks)) => {
-                let before = *ticks;
-                *ticks = ticks.saturating_add(elapsed);
-                if *ticks >= bound {
-                    let counted = if before < bound { *ticks } else { elapsed };
-                    self.behind_ticks = self.behind_ticks.saturating_add(counted);
-                }
-            }
-            None => self.behind_ticks = self.behind_ticks.saturating_sub(elapsed),
-        }
-    }
-
-    /// Tracks how long the leader's persisted index lags behind its commit index. A measurement starts when the commit index is ahead. It ends when
-    /// the persisted index reaches the commit index that was noted at the start.
-    pub(crate) fn on_moved(&mut self, persisted: Index, commit: Index, bound: u64) {
-        if let Some((through, ticks)) = self.behind
-            && persisted >= through
-        {
-            if ticks < bound {
-                self.behind_ticks = self.behind_ticks.saturating_sub(ticks);
-            }
-            self.behind = None;
-        }
-        if self.behind.is_none() && commit > persisted {
-            self.behind = Some((commit, 0));
-        }
-    }
-}
-
-impl Lease {
-    /// Records the send time of heartbeat `round`. To bound memory, a round that closely follows the last recorded round is skipped.
-    pub(crate) fn on_round(&mut self, round: u64, now_us: u64, promise_us: u64) {
-        while self.rounds.front().is_some_and(|(_, sent_us)| sent_us.saturating_add(promise_us) < now_us) {
-            self.rounds.pop_front();
-        }
-        let apart_us = promise_us / MAX_ROUNDS_NOTED;
-        if self.rounds.back().is_none_or(|(_, sent_us)| sent_us.saturating_add(apart_us) < now_us) {
-            self.rounds.push_back((round, now_us));
-        }
-        assert!(self.rounds.len() as u64 <= MAX_ROUNDS_NOTED + 1, "the number of noted rounds is bounded");
-    }
-
-    /// A lower bound for the send time of heartbeat `round`, in microseconds, if one is known.
-    pub(crate) fn sent_us(&self, round: u64) -> Option<u64> {
-        self.rounds.iter().rev().find(|(noted, _)| *noted <= round).map(|(_, sent_us)| *sent_us)
-    }
-}
-
-/// The limit on how many heartbeat send times the leader records during the length of one lease promise.
-const MAX_ROUNDS_NOTED: u64 = 32;

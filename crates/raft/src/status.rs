@@ -2,8 +2,8 @@
 
 use std::fmt;
 
-use crate::level::Level;
-use crate::message::Standing;
+use crate::types::level::Level;
+use crate::types::message::Standing;
 use crate::types::{EntryId, Index, NodeId, Term};
 
 /// The role of a node (thesis figure 3.3, and 9.6 for the pre-candidate).

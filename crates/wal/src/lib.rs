@@ -33,52 +33,25 @@
 
 pub mod disk;
 pub mod error;
-
-mod batch;
-mod record;
-mod segment;
-pub mod spare;
-
-mod index;
-pub mod log;
-pub mod read;
-
-mod closed;
-mod compaction;
-pub mod incoming;
-mod manifest;
-mod meeting;
-pub mod snapshot_file;
-pub mod snapshot_writer;
-
-mod open;
+mod format;
+mod log;
+mod meta;
 mod recovery;
-mod salvage;
-mod scan;
-mod tail;
+mod snapshot;
+mod tools;
 
-pub mod data_dir;
-pub mod identity;
-mod small_file;
-
-mod founding;
-mod given_up;
-mod overlay;
-
-pub mod inspect;
-pub mod real_disk;
-
-pub use data_dir::DataDir;
+pub use disk::overlay::{Overlay, OverlayFile};
+pub use disk::real::RealDisk;
 pub use error::LogError;
-pub use founding::{Founding, found, found_from_backup};
-pub use given_up::GivenUp;
-pub use identity::{Identity, NodeRecord, PeerClaim, Wanted, owner_of};
-pub use incoming::Incoming;
+pub use log::preallocate::Spare;
+pub use log::read::ReadPlan;
 pub use log::{Content, Log};
-pub use open::LogOptions;
-pub use overlay::Overlay;
-pub use read::ReadPlan;
-pub use real_disk::RealDisk;
-pub use snapshot_file::{SnapshotFile, SnapshotOptions, SnapshotReader};
-pub use snapshot_writer::SnapshotWriter;
-pub use spare::Spare;
+pub use meta::data_dir::DataDir;
+pub use meta::identity::{self, Identity, NodeRecord, PeerClaim, Wanted, owner_of};
+pub use meta::tombstone::GivenUp;
+pub use recovery::open::LogOptions;
+pub use snapshot::file::{MAX_CHUNK_BYTES, SnapshotFile, SnapshotOptions, SnapshotReader};
+pub use snapshot::incoming::{self, Incoming};
+pub use snapshot::writer::SnapshotWriter;
+pub use tools::bootstrap::{Founding, found, found_from_backup};
+pub use tools::inspect;

@@ -1,5 +1,5 @@
 //! The recovery of a cluster that has lost its quorum (T22), interrupted after each step: a repeated call has the
-//! same result as an uninterrupted one. `crates/wal/tests/it/founding.rs` tests a crash at each single write.
+//! same result as an uninterrupted one. `crates/wal/tests/it/bootstrap.rs` tests a crash at each single write.
 
 use std::collections::BTreeMap;
 use std::fs;

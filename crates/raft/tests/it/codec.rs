@@ -9,8 +9,8 @@ use quorate_raft::level::Level;
 use quorate_raft::message::{Envelope, Ground, Loss, Message, Standing};
 use quorate_raft::types::{EntryId, Index, MAX_NODE_ID, Term};
 
-use crate::chance::Chance;
-use crate::cluster::id;
+use crate::support::cluster::id;
+use crate::support::rng::Chance;
 
 fn membership() -> Membership {
     Membership {

@@ -9,7 +9,7 @@ use quorate_raft::ready::{Fact, Input};
 use quorate_raft::status::Role;
 use quorate_raft::types::{EntryId, Index, Term};
 
-use crate::cluster::{Cluster, id, small_config};
+use crate::support::cluster::{Cluster, id, small_config};
 
 /// The length of a follower's lease promise. The leader's lease (`LEASE_MS`) is shorter: it allows for 25 percent clock drift and a 1 ms margin.
 const PROMISE_MS: u64 = 100;

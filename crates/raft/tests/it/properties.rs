@@ -7,8 +7,8 @@ use quorate_raft::config::Config;
 use quorate_raft::entry::{Entry, HardState, Membership};
 use quorate_raft::ready::{Fact, Input, Refusal};
 
-use crate::chance::Chance;
-use crate::cluster::{Cluster, id, small_config};
+use crate::support::cluster::{Cluster, id, small_config};
+use crate::support::rng::Chance;
 
 #[test]
 fn three_nodes_left_alone_elect_one_leader_and_commit() {

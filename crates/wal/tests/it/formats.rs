@@ -9,7 +9,9 @@ use quorate_sim::disk::SimDisk;
 use quorate_sim::rng::Rng;
 use quorate_wal::{DataDir, Identity, Wanted};
 
-use crate::kit::{CLUSTER, START, command, commands, covers, newest, open, persist, state, take, vote};
+use crate::support::fixtures::{
+    CLUSTER, START, command, commands, covers, newest, open, persist, state, take, vote,
+};
 
 const FILES: [&str; 8] = [
     "CLOSED",

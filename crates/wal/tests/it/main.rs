@@ -5,20 +5,10 @@
     reason = "a test that cannot go on fails; helpers of tests are no tests to the lint"
 )]
 
-mod kit;
-mod oracle;
-
-mod backups;
-mod closed;
+mod bootstrap;
 mod crash;
-mod damage;
-mod damaged_files;
-mod faults;
 mod formats;
-mod founding;
-mod full_disk;
 mod real_disk;
-mod repair;
-mod snapshot_crash;
-mod snapshots;
-mod unsynced;
+mod recovery;
+mod snapshot;
+mod support;

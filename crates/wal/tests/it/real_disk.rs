@@ -7,7 +7,7 @@ use quorate_raft::stored::Stored;
 use quorate_raft::types::{EntryId, Index};
 use quorate_wal::{DataDir, LogError, RealDisk};
 
-use crate::kit::{command, commands, members, open, persist, vote};
+use crate::support::fixtures::{command, commands, members, open, persist, vote};
 
 #[test]
 fn what_was_synced_is_there_after_a_restart() {

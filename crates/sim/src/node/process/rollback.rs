@@ -2,7 +2,7 @@
 //! heartbeat. The simulator records these warnings.
 //!
 //! After a warning, the node must notice that it has lost data. Without a warning, the node may vote, but only after it has waited for its peers
-//! (`crates/raft/src/behind.rs`).
+//! (`crates/raft/src/storage/rollback.rs`).
 
 use std::collections::BTreeSet;
 

@@ -1,0 +1,182 @@
+//! Fitness: how suitable a node is as the leader. Fitness depends on the node's priority, on its disk speed, and on whether it recently failed as the
+//! leader. A node reports its fitness in each heartbeat response. A less fit node waits longer before it starts an election.
+//!
+//! Safety does not depend on fitness. To keep the cluster available, an unfit node avoids elections only for a limited time: it may be the only node
+//! that can win (thesis 3.6.1).
+
+use crate::raft::Raft;
+use crate::role::RoleState;
+use crate::types::message::Standing;
+
+/// The fitness of this node to lead (`election/health.rs`).
+#[derive(Clone, PartialEq, Eq, Hash, Debug, Default)]
+pub(crate) struct Fitness {
+    /// The measured write latency of this node's disk.
+    pub(crate) disk: DiskGauge,
+    /// The backoff in which this node avoids becoming the leader again. It starts when the node gives up the leadership because of a disk or network problem.
+    pub(crate) rest: Backoff,
+    /// The pause after a transfer to a node of higher priority, successful or not. While it lasts, the node starts no other such transfer.
+    pub(crate) handover: Backoff,
+    /// How many election timeouts this node has ignored, so that other nodes could campaign first. A node does this if it has priority 0 or recently
+    /// failed as the leader.
+    pub(crate) passed: u64,
+}
+
+impl Raft {
+    /// Advances the timers in `self.fitness` by `elapsed` ticks.
+    pub(crate) fn on_fitness_tick(&mut self, elapsed: u64) {
+        let (timeout, busy) = (self.config.election_timeout_ticks, self.log.writes_under_way() > 0);
+        let slow_ticks = self.config.slow_disk_ticks();
+        let Fitness { disk, rest, handover, passed: _ } = &mut self.fitness;
+        disk.on_tick(elapsed, busy, timeout);
+        handover.on_tick(elapsed);
+        // A leader that steps down because of a slow disk avoids the leadership for a while. The timer for this period (`rest`) is paused while the
+        // disk is still slow.
+        if !rest.lasts() || disk.write_ticks(busy) < slow_ticks {
+            rest.on_tick(elapsed);
+        }
+    }
+
+    /// Starts the backoff in which this node avoids the leadership, after it proved unfit to lead.
+    pub(crate) fn begin_rest(&mut self) {
+        self.fitness.rest.begin(self.config.election_timeout_ticks);
+    }
+
+    /// Builds the report that this node sends in each heartbeat response: its priority, its disk latency, and flags that show whether it could take
+    /// over as leader.
+    pub(crate) fn standing(&self) -> Standing {
+        let disk_ticks = self.own_disk_ticks();
+        Standing {
+            priority: self.config.priority,
+            disk_ticks: u32::try_from(disk_ticks).unwrap_or(u32::MAX),
+            rests: self.fitness.rest.lasts(),
+            // The `full` flag tells the leader that this node cannot help to commit new entries. So the flag is also set while the node recovers from
+            // a data loss.
+            full: self.takes_nothing() || !self.log.damage.is_none() || self.is_behind(),
+            may_vote: !self.holds_votes_after_start() && self.may_stand(),
+        }
+    }
+
+    /// How many ticks a write of this node's disk takes.
+    pub(crate) fn own_disk_ticks(&self) -> u64 {
+        self.fitness.disk.write_ticks(self.log.writes_under_way() > 0)
+    }
+
+    /// Whether this node starts no election at this election timeout, so that a node that would be a better leader can go first. The node holds back
+    /// only a few times, because it may be the only node that can win.
+    pub(crate) fn lets_others_stand(&mut self) -> bool {
+        let alone = self.membership().voters.len() == 1;
+        let unfit = self.fitness.rest.lasts() || self.config.priority == 0;
+        let stands_already = matches!(self.role, RoleState::Candidate(_));
+        if alone || !unfit || stands_already || self.fitness.passed >= MAX_PASSED_TIMEOUTS {
+            return false;
+        }
+        self.fitness.passed += 1;
+        true
+    }
+}
+
+/// How many election timeouts an unfit node waits before it starts an election anyway. A node is unfit if it has priority 0 or recently failed as the leader.
+const MAX_PASSED_TIMEOUTS: u64 = 2;
+
+/// How long this node's disk takes for a write.
+#[derive(Copy, Clone, PartialEq, Eq, Hash, Debug, Default)]
+pub(crate) struct DiskGauge {
+    /// How many ticks the disk has worked on its current write. 0 while the disk is idle.
+    busy_ticks: u64,
+    /// How many ticks the disk has been idle. The count restarts after each election timeout.
+    idle_ticks: u64,
+    /// A moving mean of the duration of recent writes, in sixteenths of a tick.
+    mean_sixteenths: u64,
+}
+
+impl DiskGauge {
+    /// Advances the measurement of disk latency by `elapsed` ticks; `busy` says whether a write is pending. While the disk is idle, the mean latency
+    /// is halved every `timeout` ticks.
+    pub(crate) fn on_tick(&mut self, elapsed: u64, busy: bool, timeout: u64) {
+        self.busy_ticks = if busy { self.busy_ticks.saturating_add(elapsed) } else { 0 };
+        self.idle_ticks = if busy { 0 } else { self.idle_ticks.saturating_add(elapsed) };
+        if self.idle_ticks >= timeout {
+            self.mean_sixteenths /= 2;
+            self.idle_ticks = 0;
+        }
+    }
+
+    /// Adds the duration of the write that just became durable to the moving mean.
+    pub(crate) fn on_persisted(&mut self) {
+        let sample = self.busy_ticks.min(u64::from(u32::MAX)) * 16;
+        // Subtract a quarter of the moving mean, rounded up, so that a small mean can still reach zero.
+        self.mean_sixteenths -= self.mean_sixteenths.div_ceil(4);
+        self.mean_sixteenths += sample / 4;
+        (self.busy_ticks, self.idle_ticks) = (0, 0);
+    }
+
+    /// Estimates the write latency in ticks, as the mean of recent writes. While a write is pending (`busy`), the estimate is at least the age
+    /// of that write.
+    pub(crate) fn write_ticks(&self, busy: bool) -> u64 {
+        let under_way = if busy { self.busy_ticks } else { 0 };
+        under_way.max(self.mean_sixteenths / 16)
+    }
+}
+
+/// An exponential backoff: a pause that doubles in length if it is needed again soon after it ended.
+#[derive(Copy, Clone, PartialEq, Eq, Hash, Debug, Default)]
+pub(crate) struct Backoff {
+    /// The ticks until the backoff period ends.
+    left_ticks: u64,
+    /// The length of the most recent backoff period, in ticks.
+    len_ticks: u64,
+    /// The ticks since the last backoff period ended.
+    over_ticks: u64,
+}
+
+impl Backoff {
+    /// Begins a backoff period. If the previous period ended recently, the new period is twice as long, up to a maximum.
+    pub(crate) fn begin(&mut self, timeout: u64) {
+        let [min, max] =
+            [MIN_BACKOFF_TIMEOUTS, MAX_BACKOFF_TIMEOUTS].map(|count| timeout.saturating_mul(count));
+        let soon = self.over_ticks < self.len_ticks.saturating_mul(2);
+        self.len_ticks = if soon { self.len_ticks.saturating_mul(2).clamp(min, max) } else { min };
+        self.left_ticks = self.len_ticks;
+        self.over_ticks = 0;
+        assert!(self.left_ticks > 0, "a pause that begins lasts for a while");
+    }
+
+    /// Whether a backoff period is in progress.
+    pub(crate) fn lasts(&self) -> bool {
+        self.left_ticks > 0
+    }
+
+    /// Advances the backoff timer by `elapsed` ticks. After a backoff period has ended, the timer counts the ticks since that end.
+    pub(crate) fn on_tick(&mut self, elapsed: u64) {
+        if self.lasts() {
+            self.left_ticks = self.left_ticks.saturating_sub(elapsed);
+        } else {
+            self.over_ticks = self.over_ticks.saturating_add(elapsed);
+        }
+    }
+}
+
+/// The minimum and the maximum length of a backoff period, in election timeouts.
+const MIN_BACKOFF_TIMEOUTS: u64 = 8;
+const MAX_BACKOFF_TIMEOUTS: u64 = 64;
+
+#[cfg(test)]
+mod tests {
+    use super::DiskGauge;
+
+    /// Regression test: the idle time before a write counted as write latency, so a fast disk looked slow under a light load.
+    #[test]
+    fn idle_time_is_no_write_latency() {
+        let mut gauge = DiskGauge::default();
+        for _ in 0..50 {
+            gauge.on_tick(90, false, 100);
+            gauge.on_tick(2, true, 100);
+            assert_eq!(gauge.write_ticks(true), 2);
+            gauge.on_persisted();
+        }
+        assert!((1..=2).contains(&gauge.write_ticks(false)), "the mean is near the duration of a write");
+        (0..200).for_each(|_| gauge.on_tick(1, false, 100));
+        assert_eq!(gauge.write_ticks(false), 0, "the mean falls while the disk is idle");
+    }
+}

@@ -1,0 +1,310 @@
+//! Elections (thesis 3.4, 3.6.1, 6.2, 9.6): the election timer, pre-votes, votes, and stepping down.
+//!
+//! Pre-vote and check-quorum belong together: an isolated node does not raise the term, and an isolated leader steps down, so that the
+//! nodes that still hear it can elect another (Howard and Abraham 2020).
+
+use std::sync::Arc;
+
+use crate::config::MAX_PRIORITY;
+use crate::election::transfer::Transfer;
+use crate::event::Fact;
+use crate::quorum::{self, PollResult};
+use crate::raft::Raft;
+use crate::ready::{ClusterEnd, Refusal};
+use crate::role::{Candidate, Leader, RoleState};
+use crate::types::entry::{Entry, HardState, Membership, Payload};
+use crate::types::message::{Ground, Message};
+use crate::types::{EntryId, NodeId, Term};
+
+impl Raft {
+    /// Advances all timers by `elapsed` ticks, and handles those that expire.
+    pub(crate) fn on_tick(&mut self, elapsed: u64, wall_ms: u64) {
+        self.wall_ms = wall_ms;
+        self.on_fitness_tick(elapsed);
+        self.on_repair_tick(elapsed);
+        self.greeting.take_if(|greeting| {
+            greeting.left_ticks = greeting.left_ticks.saturating_sub(elapsed);
+            greeting.left_ticks == 0
+        });
+        self.on_pause_tick(elapsed);
+        if matches!(self.role, RoleState::Leader(_)) {
+            return self.on_leader_tick(elapsed);
+        }
+        self.election_elapsed_ticks = self.election_elapsed_ticks.saturating_add(elapsed);
+        // With leases, this node may have promised the leader not to vote. The promise can outlast the election timer, because it is measured by the
+        // monotonic clock and not in ticks. In that case the node postpones the election and checks again at each tick.
+        if self.election_elapsed_ticks >= self.election_due_ticks
+            && !self.withholds_vote(self.hard_state.term.next(), Ground::Silence)
+        {
+            self.on_election_timeout();
+        }
+        self.on_failover_tick(elapsed);
+    }
+
+    /// No leader was heard for an election timeout: stands for election, if this node can lead.
+    fn on_election_timeout(&mut self) {
+        self.restart_election_timer();
+        if self.own_vote_waits() {
+            // The candidate's own vote is not durable yet. Another election would only raise the term.
+            return;
+        }
+        if self.may_campaign() && !self.is_paused() && !self.lets_others_stand() {
+            self.pre_campaign();
+        } else {
+            self.become_follower(None, "the election timer fired");
+        }
+    }
+
+    /// Whether this node is a candidate whose vote for itself is not durable yet.
+    fn own_vote_waits(&self) -> bool {
+        matches!(&self.role, RoleState::Candidate(role) if !role.votes.contains_key(&self.config.node))
+    }
+
+    /// Whether this node may stand for election. Its log must be undamaged, because a leader must be able to send all entries. It must also be a
+    /// voter of the newest membership in its log.
+    ///
+    /// While the newest membership is not known to be committed, a voter of the previous one may stand too (thesis 4.2.2). A removed leader may be
+    /// the only node that holds the entry of its removal, and then perhaps no other node can win.
+    pub(crate) fn may_campaign(&self) -> bool {
+        let is_whole = self.log.damage.is_none();
+        if !is_whole || !self.may_stand() {
+            return false;
+        }
+        let newest = self.newest_membership();
+        let is_voter = |membership: &Membership| membership.is_voter(self.config.node);
+        newest.is_some_and(|(index, membership)| {
+            let before = self.log.memberships.iter().rev().find(|(other, _)| *other < index);
+            is_voter(membership) || index > self.commit && before.is_some_and(|(_, before)| is_voter(before))
+        })
+    }
+
+    /// The newest membership in the log, committed or not. Empty at a node that joins and has not received a membership yet.
+    pub fn membership(&self) -> Arc<Membership> {
+        self.newest_membership().map(|(_, membership)| Arc::clone(membership)).unwrap_or_default()
+    }
+
+    /// All voters except this node.
+    pub(crate) fn other_voters(&self) -> Vec<NodeId> {
+        let Membership { voters, voters_outgoing, .. } = &*self.membership();
+        voters.union(voters_outgoing).copied().filter(|node| *node != self.config.node).collect()
+    }
+
+    /// Restarts the election timer with a new random delay, so that two nodes do not campaign at the same time again and again (thesis
+    /// 3.4). The lower the priority of this node, the longer it waits, up to half an election timeout more.
+    pub(crate) fn restart_election_timer(&mut self) {
+        let timeout = self.config.election_timeout_ticks;
+        let lacks = u64::from(MAX_PRIORITY.saturating_sub(self.config.priority));
+        let delay = timeout * lacks / (2 * u64::from(MAX_PRIORITY));
+        self.suspicion = None;
+        self.election_elapsed_ticks = 0;
+        self.election_due_ticks = timeout + self.rng.below(timeout) + delay;
+        assert!(self.election_due_ticks < 2 * timeout + delay, "the random share is below one timeout");
+    }
+
+    /// Whether this node has heard from a leader within the election timeout. If so, it refuses votes and does not adopt a candidate's term (thesis
+    /// 4.2.3, 9.6). Always true at a leader, until it steps down, for example by check-quorum.
+    pub(crate) fn hears_leader(&self) -> bool {
+        // At a follower with a known leader, the election timer measures the time since the leader's last message: nothing else restarts it.
+        let is_heard = self.election_elapsed_ticks < self.config.election_timeout_ticks;
+        matches!(self.role, RoleState::Leader(_)) || self.leader().is_some() && is_heard
+    }
+
+    /// Becomes a follower of `leader`, if known, in the current term. A leader that steps down reports `reason` and answers all waiting requests.
+    pub(crate) fn become_follower(&mut self, leader: Option<NodeId>, reason: &'static str) {
+        if let RoleState::Leader(role) = &mut self.role {
+            assert!(leader.is_none(), "a term has one leader");
+            let reads = role.reads.drain();
+            self.out.refused.extend(reads.into_iter().map(|ticket| (ticket, Refusal::NotLeader { leader })));
+            if let Some((ticket, _)) = role.asker {
+                self.out.ended.push((ticket, ClusterEnd::LeadershipLost));
+            }
+            if let Some(Transfer { ticket: Some(ticket), .. }) = role.transfer {
+                self.out.ended.push((ticket, ClusterEnd::HandedOver { from: self.hard_state.term }));
+            }
+            let reason = role.watch.giving_way.unwrap_or(reason);
+            self.out.facts.push(Fact::SteppedDown { term: self.hard_state.term, reason });
+            self.restart_election_timer();
+        }
+        if let Some(leader) = leader {
+            assert!(self.leader().is_none(), "a term has one leader");
+            self.out.facts.push(Fact::Follows { term: self.hard_state.term, leader });
+        }
+        self.role = RoleState::Follower(leader);
+    }
+
+    /// Asks the voters whether this node would win, before it raises the term (thesis 9.6).
+    pub(crate) fn pre_campaign(&mut self) {
+        assert!(!matches!(self.role, RoleState::Leader(_)), "a leader does not stand for election");
+        let term = self.hard_state.term.next();
+        self.out.facts.push(Fact::PreCampaign(term));
+        let (last, two_voters) = (self.log.last, self.only_other_voter().is_some());
+        for voter in self.other_voters() {
+            self.send_in(term, voter, Message::PreVoteRequest { last, two_voters });
+        }
+        self.role = RoleState::PreCandidate(Candidate::default());
+        self.on_vote(self.config.node, true);
+    }
+
+    /// Stands for election with a new term and a vote for itself. The requests leave once both are durable.
+    fn campaign(&mut self, ground: Ground) {
+        assert!(!matches!(self.role, RoleState::Leader(_)), "a leader does not stand for election");
+        assert!(self.may_campaign(), "only a voter stands for election");
+        let term = self.hard_state.term.next();
+        assert!(!self.withholds_vote(term, ground), "a node keeps its promise not to stand for election");
+        self.set_hard_state(HardState { term, vote: Some(self.config.node), ..self.hard_state });
+        self.restart_election_timer();
+        self.role = RoleState::Candidate(Candidate::default());
+        self.out.facts.push(Fact::Campaign(term));
+        let (last, two_voters) = (self.log.last, self.only_other_voter().is_some());
+        for voter in self.other_voters() {
+            self.promise(voter, Message::VoteRequest { last, ground, two_voters });
+        }
+    }
+
+    /// Starts an election at once, without a pre-vote. Voters consider the vote request even if they have recently heard from a leader.
+    ///
+    /// Does nothing if this node:
+    /// - is the leader;
+    /// - is not allowed to be a candidate;
+    /// - is already a candidate, and its own vote is not durable yet;
+    /// - has promised a leader not to start an election.
+    pub(crate) fn on_campaign(&mut self, ground: Ground) {
+        let leads = matches!(self.role, RoleState::Leader(_));
+        if leads || self.own_vote_waits() || !self.may_campaign() || self.is_paused() {
+            return;
+        }
+        if self.withholds_vote(self.hard_state.term.next(), ground) {
+            self.note_withheld(self.config.node);
+        } else {
+            self.campaign(ground);
+        }
+    }
+
+    /// Answers a pre-vote request without changing this node's term or vote. A refusal carries this node's term, so that a pre-candidate with a lower
+    /// term can adopt it. Otherwise that pre-candidate would be refused for ever.
+    pub(crate) fn on_pre_vote_request(&mut self, from: NodeId, term: Term, last: EntryId, two_voters: bool) {
+        let hears_leader = self.hears_leader();
+        if hears_leader {
+            self.remember_early_request(from, term, Message::PreVoteRequest { last, two_voters });
+        }
+        if term == self.hard_state.term.next() && self.outranks(from, last) {
+            // The rival may have refused this node's request before it suspected the leader too.
+            let (last, two_voters) = (self.log.last, self.only_other_voter().is_some());
+            return self.send_in(term, from, Message::PreVoteRequest { last, two_voters });
+        }
+        let would_hear = term > self.hard_state.term && !hears_leader;
+        let lacks = would_hear && self.binding_last() > last;
+        if lacks && self.donate(from, last) {
+            return;
+        }
+        let may_win = would_hear && !lacks && self.may_vote(two_voters);
+        let granted = may_win && !self.withholds_vote(term, Ground::Silence);
+        if may_win && !granted {
+            self.note_withheld(from);
+        }
+        if granted {
+            self.yield_to_pre_candidate();
+        }
+        let term = if granted { term } else { self.hard_state.term };
+        self.send_in(term, from, Message::PreVoteResponse { granted });
+    }
+
+    /// Handles a vote response, and records the voter's wall clock. If the response is late, this node may already be the leader.
+    pub(crate) fn on_vote_response(&mut self, from: NodeId, granted: bool, wall_ms: u64) {
+        self.on_clock_shown(from, 0, wall_ms);
+        if let RoleState::Candidate(role) = &mut self.role {
+            if wall_ms > 0 {
+                role.clocks.insert(from, wall_ms);
+            }
+            self.on_vote(from, granted);
+        }
+    }
+
+    /// Counts a vote or pre-vote, which may be this node's own. Changes the role once the election is won or lost.
+    pub(crate) fn on_vote(&mut self, from: NodeId, granted: bool) {
+        let stands = matches!(self.role, RoleState::Candidate(_));
+        let membership = self.membership();
+        let (RoleState::PreCandidate(role) | RoleState::Candidate(role)) = &mut self.role else { return };
+        // A granted vote overrides an earlier refusal from the same voter, because the candidate's log may have caught up since the refusal.
+        *role.votes.entry(from).or_insert(granted) |= granted;
+        match quorum::poll_result(&membership, |node| role.votes.get(&node).copied()) {
+            PollResult::Won if stands => self.become_leader(),
+            PollResult::Won => self.campaign(Ground::Silence),
+            // Voters that have refused an early pre-vote grant it once they suspect the leader too.
+            PollResult::Lost if self.suspicion.is_some() => {}
+            PollResult::Lost => self.become_follower(None, "the election was lost"),
+            PollResult::Pending => {}
+        }
+    }
+
+    /// A node votes once in a term, and only for a candidate whose log is at least as new as its own (thesis 3.6.1). Logs are compared by
+    /// the term of the last entry first, then by its index.
+    pub(crate) fn on_vote_request(&mut self, from: NodeId, last: EntryId, ground: Ground, two_voters: bool) {
+        if self.withholds_vote(self.hard_state.term, ground) {
+            self.note_withheld(from);
+            return self.answer_vote(from, false);
+        }
+        let free = match self.hard_state.vote {
+            _ if !self.may_vote(two_voters) => false,
+            None => self.leader().is_none(),
+            Some(voted_for) => voted_for == from,
+        };
+        let refused = self.binding_last() > last;
+        if free && refused && self.donate(from, last) {
+            return;
+        }
+        if !free || refused {
+            return self.answer_vote(from, false);
+        }
+        if self.hard_state.vote.is_none() {
+            self.set_hard_state(HardState { vote: Some(from), ..self.hard_state });
+            self.restart_election_timer();
+        }
+        self.answer_vote(from, true);
+        assert!(self.hard_state.vote == Some(from), "a vote is remembered before it is told");
+    }
+
+    /// Answers a vote request. A granted vote is sent only after it is durable.
+    pub(crate) fn answer_vote(&mut self, to: NodeId, granted: bool) {
+        let answer = Message::VoteResponse { granted, wall_ms: self.wall_ms };
+        if granted { self.promise(to, answer) } else { self.send(to, answer) }
+    }
+
+    /// Becomes the leader and appends a no-op, which commits the entries of earlier terms (thesis 3.6.2) and allows reads (6.4). No copy of an entry
+    /// counts for a commit until it is reported as durable, not even the leader's own copy.
+    fn become_leader(&mut self) {
+        let RoleState::Candidate(role) = &mut self.role else {
+            unreachable!("only a candidate becomes leader")
+        };
+        assert!(self.hard_state.vote == Some(self.config.node), "a leader has voted for itself");
+        assert!(self.log.damage.is_none(), "a leader has all bytes of its log");
+        let clocks = std::mem::take(&mut role.clocks);
+        self.role = RoleState::Leader(Box::new(Leader {
+            term_first: self.log.last.index.next(),
+            // The time between two leaders does not count: the uptime may lag behind real time, but must never run ahead of it.
+            uptime_start_ms: self.log.last_uptime_ms,
+            elected_us: self.promised.clock_us,
+            ..Leader::default()
+        }));
+        self.sync_peers();
+        clocks.into_iter().for_each(|(voter, wall_ms)| self.on_clock_shown(voter, 0, wall_ms));
+        self.fitness.passed = 0;
+        self.out.facts.push(Fact::BecameLeader(self.hard_state.term));
+        let noop = self.append_own(Payload::Noop, self.wall_ms);
+        assert!(noop.term == self.hard_state.term, "the first entry of a leader is of its own term");
+    }
+
+    /// Appends an entry of this leader, created when its wall clock showed `own_ms`. The timestamp is never lower than that of the entry
+    /// before: it is the only clock for `apply`, and must not run backwards when the leader changes.
+    pub(crate) fn append_own(&mut self, payload: Payload, own_ms: u64) -> EntryId {
+        let id = EntryId { term: self.hard_state.term, index: self.log.last.index.next() };
+        let timestamp_ms = self.log_time(own_ms);
+        assert!(timestamp_ms >= self.log.last_timestamp_ms, "time never falls along the log");
+        let uptime_ms = self.uptime_ms();
+        assert!(uptime_ms >= self.log.last_uptime_ms, "the uptime never falls along the log");
+        let entry = Entry { id, timestamp_ms, uptime_ms, payload };
+        assert!(matches!(self.role, RoleState::Leader(_)), "only a leader makes entries");
+        self.log.append(entry);
+        id
+    }
+}

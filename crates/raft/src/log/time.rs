@@ -1,0 +1,162 @@
+//! The timestamps of entries (not in the thesis). They come from the leader's wall clock, but stay close to the clocks of a quorum.
+//!
+//! All nodes use these timestamps to expire replicated data, and timestamps never decrease. Without a limit, a leader whose clock is a year ahead
+//! would expire all such data at once.
+//!
+//! Each heartbeat response and each vote carries the sender's wall clock. From these readings and its own clock, the leader computes the *quorum
+//! time*: the latest time that the clocks of a quorum have all reached. If only a minority of the clocks is wrong, the quorum time lies between two
+//! correct clocks.
+//!
+//! An entry's timestamp is the leader's clock, clamped to the quorum time plus or minus
+//! [`Config::max_clock_skew_ms`](crate::config::Config::max_clock_skew_ms). There are three special cases:
+//!
+//! - The readings are old, for example because the leader's process was suspended. Then the upper limit grows: if the readings are one minute old,
+//!   the timestamp may be one minute ahead of the quorum time.
+//! - The leader has no readings from a quorum yet. Then timestamps continue from the previous entry's timestamp, at half the speed of real time.
+//! - The previous entry's timestamp is ahead of the clocks. Then timestamps also advance at half speed, and data expires a little later.
+//!
+//! A wrong wall clock never makes a leader step down or refuse a request.
+
+use std::collections::BTreeSet;
+
+use crate::event::Fact;
+use crate::raft::Raft;
+use crate::replication::progress::Progress;
+use crate::role::RoleState;
+use crate::types::NodeId;
+
+/// The leader's state for comparing the members' wall clocks (`log/time.rs`). The last clock reading of each peer is in `Progress`.
+#[derive(Clone, PartialEq, Eq, Hash, Debug, Default)]
+pub(crate) struct Clocks {
+    /// The latest time that the wall clocks of a quorum have reached, in milliseconds since 1970; 0 until a quorum has reported its clocks.
+    pub(crate) reached_ms: u64,
+    /// When the leader sent a heartbeat that a quorum has since answered, in milliseconds since the election. The answers carry the peers' wall clock
+    /// readings. The leader uses this send time to compute the maximum age of those readings.
+    pub(crate) read_after_ms: u64,
+    /// The number and the send time of a heartbeat round. Once a quorum has answered that round, the send time is stored in `read_after_ms`.
+    pub(crate) timed_round: Option<(u64, u64)>,
+    /// The round number of the last periodic heartbeat, and the leader's wall clock when it was sent. Used to tell whether a heartbeat response is
+    /// recent enough to measure clock skew.
+    pub(crate) asked: (u64, u64),
+    /// The members whose clocks were last reported as wrong.
+    pub(crate) off: BTreeSet<NodeId>,
+}
+
+/// The wall clock of a peer.
+#[derive(Copy, Clone, PartialEq, Eq, Hash, Debug)]
+pub(crate) struct Shown {
+    /// The heartbeat round whose response carried the clock reading. Readings from older rounds are ignored.
+    pub(crate) round: u64,
+    /// The wall clock that the peer reported, in milliseconds since 1970. Network delay is not added: a lower bound of the peer's time is enough.
+    pub(crate) wall_ms: u64,
+    /// How many milliseconds the peer's clock was ahead of the leader's, if the answer came quickly enough to tell.
+    pub(crate) skew_ms: Option<i64>,
+}
+
+impl Raft {
+    /// Updates the wall clock. Entries and answers carry it; no timer depends on it.
+    pub fn tell_wall(&mut self, wall_ms: u64) {
+        self.wall_ms = wall_ms;
+    }
+
+    /// The timestamp of an entry that is created now, when this node's wall clock shows `own_ms`.
+    pub(crate) fn log_time(&self, own_ms: u64) -> u64 {
+        let leader = self.role.lead();
+        let (before, bound) = (self.log.last_timestamp_ms, self.config.max_clock_skew_ms);
+        let reached = leader.clocks.reached_ms;
+        // Timestamps advance at least half as fast as the cluster's uptime. Without this minimum, if the wall clocks jumped an hour ahead and back,
+        // timestamps and timers would stop for an hour.
+        //
+        // Compute `a / 2 - b / 2`, because `(a - b) / 2` would always be 0 for entries that are 1 ms apart.
+        let slow = before.saturating_add(self.uptime_ms() / 2 - self.log.last_uptime_ms / 2);
+        if reached == 0 {
+            return slow;
+        }
+        // The clock readings from the peers may be old, for example after this process was suspended. If they are one minute old, allow a timestamp
+        // up to one minute later than the readings. Otherwise the timestamp would be in the past, and a timeout that is counted from it would expire
+        // early.
+        let age_ms = self.led_ms() - leader.clocks.read_after_ms;
+        let ahead_ms = bound.max(age_ms);
+        own_ms.clamp(reached.saturating_sub(bound), reached.saturating_add(ahead_ms)).max(slow)
+    }
+
+    /// The time that this leader would give to an entry now, in milliseconds since 1970. None if this node does not lead.
+    pub fn next_entry_ms(&self) -> Option<u64> {
+        matches!(self.role, RoleState::Leader(_)).then(|| self.log_time(self.wall_ms))
+    }
+
+    /// The uptime of an entry that is created now ([`Entry::uptime_ms`](crate::types::entry::Entry::uptime_ms)).
+    pub(crate) fn uptime_ms(&self) -> u64 {
+        self.role.lead().uptime_start_ms.saturating_add(self.led_ms())
+    }
+
+    /// For how many milliseconds this node has been the leader, by its monotonic clock.
+    pub(crate) fn led_ms(&self) -> u64 {
+        self.promised.clock_us.zip(self.role.lead().elected_us).map_or(0, |(now, start)| now - start) / 1_000
+    }
+
+    /// Records the wall clock from a peer's response to `round`. A `wall_ms` of 0 means that the peer does not know the time.
+    pub(crate) fn on_clock_shown(&mut self, from: NodeId, round: u64, wall_ms: u64) {
+        let (own_ms, bound) = (self.wall_ms, self.config.max_clock_skew_ms);
+        let RoleState::Leader(leader) = &mut self.role else { return };
+        let Some(peer) = leader.peers.get_mut(&from) else { return };
+        if peer.clock.is_some_and(|shown| shown.round >= round) {
+            return;
+        }
+        if wall_ms == 0 {
+            // The peer has restarted and has not read its wall clock yet.
+            peer.clock = None;
+            return;
+        }
+        // An old response would give a wrong clock skew, so measure the skew only from a recent response. The age of the response is estimated as the
+        // time since the last periodic heartbeat (`asked_ms`). A response does not count as recent if it answers an earlier heartbeat, or if this
+        // node's clock has jumped back.
+        let (asked, asked_ms) = leader.clocks.asked;
+        let age_ms = (asked > 0 && round >= asked).then(|| own_ms.checked_sub(asked_ms)).flatten();
+        let is_fresh = age_ms.is_some_and(|age_ms| age_ms <= bound / 2);
+        let skew_before = peer.clock.and_then(|shown| shown.skew_ms);
+        let skew_ms = if is_fresh { Some(difference(wall_ms, own_ms)) } else { skew_before };
+        peer.clock = Some(Shown { round, wall_ms, skew_ms });
+        self.weigh_clocks();
+        if is_fresh {
+            self.judge_clock(from, wall_ms);
+            self.judge_clock(self.config.node, own_ms);
+        }
+    }
+
+    /// Computes the latest time that the wall clocks of a quorum have all reached. Runs on each tick, each new clock reading from a peer, and each
+    /// membership change, but not for each entry.
+    pub(crate) fn weigh_clocks(&mut self) {
+        let shown = |peer: &Progress| peer.clock.map_or(0, |shown| shown.wall_ms);
+        let reached_ms = self.quorum_reached(&self.membership(), self.wall_ms, shown);
+        let round = |peer: &Progress| peer.clock.map_or(0, |shown| shown.round);
+        let answered = self.quorum_reached(&self.membership(), u64::MAX, round);
+        let clocks = &mut self.role.lead_mut().clocks;
+        clocks.reached_ms = reached_ms;
+        if let Some((_, sent_ms)) = clocks.timed_round.take_if(|(round, _)| *round <= answered) {
+            clocks.read_after_ms = sent_ms;
+        }
+    }
+
+    /// Compares the wall clock of `node` with the quorum's time. Reports a `Fact::Clock` when the skew becomes too large, and when it recovers.
+    fn judge_clock(&mut self, node: NodeId, wall_ms: u64) {
+        let bound = self.config.max_clock_skew_ms;
+        let clocks = &mut self.role.lead_mut().clocks;
+        let by_ms = difference(wall_ms, clocks.reached_ms);
+        let was_off = clocks.off.remove(&node);
+        // Hysteresis: a wrong clock counts as correct again only when its skew falls to half of `max_clock_skew_ms`. Otherwise a clock near the limit
+        // would be reported again and again.
+        let limit = if was_off { bound / 2 } else { bound };
+        let is_off = clocks.reached_ms > 0 && by_ms.unsigned_abs() > limit;
+        clocks.off.extend(is_off.then_some(node));
+        if is_off != was_off {
+            self.out.facts.push(Fact::Clock { node, by_ms, is_off });
+        }
+    }
+}
+
+/// `one` minus `other` in milliseconds, limited to the range of the result.
+fn difference(one: u64, other: u64) -> i64 {
+    let by = i64::try_from(one.abs_diff(other)).unwrap_or(i64::MAX);
+    if one >= other { by } else { -by }
+}

@@ -1,0 +1,354 @@
+//! Pure functions that validate a membership and apply changes to it (thesis chapter 4).
+//!
+//! Voters change only by joint consensus (thesis 4.3). The cluster first moves to a joint membership, in which the old and the new voters must both
+//! agree. Then it moves to the new voters alone. Learners never count in a quorum, so they are added and removed in one step.
+//!
+//! Node ids are never reused within a cluster: a new node gets an id that is higher than all earlier ids, or one that a recovery has reserved.
+
+use std::collections::BTreeMap;
+
+use crate::types::{MAX_NODE_ID, NodeId};
+use crate::types::entry::Membership;
+use crate::types::level::Level;
+
+/// A membership change that an operator can request.
+#[derive(Clone, PartialEq, Eq, Hash, Debug)]
+pub enum Change {
+    /// Adds a node, which receives the log.
+    Add {
+        /// The id of the new node, higher than all earlier ones. `None`: the leader gives the next id.
+        node: Option<NodeId>,
+        /// The address at which peers reach the new node.
+        address: String,
+        /// Whether the new node becomes a voter automatically once it has caught up.
+        voter: bool,
+        /// The voter that the new node replaces when it becomes a voter.
+        replaces: Option<NodeId>,
+    },
+    /// Makes a learner a voter once it has caught up.
+    Promote {
+        /// The learner to promote.
+        node: NodeId,
+    },
+    /// Removes a node for ever.
+    Remove {
+        /// The node to remove.
+        node: NodeId,
+    },
+}
+
+/// Why the leader refused a request of an operator: a change of the members, or a transfer of the leadership. Nothing was changed.
+#[derive(Clone, PartialEq, Eq, Hash, Debug)]
+pub enum ClusterRefusal {
+    /// Another node leads, or no leader is known.
+    NotLeader {
+        /// The leader, if known.
+        leader: Option<NodeId>,
+    },
+    /// The leader has not committed an entry of its own term yet, or is handing over the leadership. A retry after a moment can succeed.
+    NotYet,
+    /// An earlier change is not complete.
+    UnderWay,
+    /// The new node id would be above [`MAX_NODE_ID`], or more than `MAX_ID_STEP` above the highest id used so far.
+    IdInvalid,
+    /// The new node id is not higher than all ids used so far.
+    IdUsed {
+        /// The refused node id.
+        node: NodeId,
+        /// The lowest node id that a new node can get.
+        next: NodeId,
+    },
+    /// The node is already a member, with another address.
+    AlreadyMember(NodeId),
+    /// Another member has this address.
+    AddressUsed {
+        /// The member that already has the address.
+        by: NodeId,
+    },
+    /// The address is empty or longer than [`MAX_ADDRESS_BYTES`].
+    AddressInvalid,
+    /// The node is not a member, or not a voter where a voter is needed.
+    NotMember(NodeId),
+    /// The node cannot be removed, because it is the last voter.
+    LastVoter,
+    /// There would be more than [`MAX_MEMBERS_COUNT`] members.
+    TooMany,
+    /// The voters after the change would have no quorum, because too many of them do not answer.
+    NoQuorum {
+        /// The voters that do not answer.
+        silent: Vec<NodeId>,
+    },
+    /// The new node does not understand the feature level of the cluster.
+    LevelTooLow {
+        /// The feature level of the cluster.
+        level: Level,
+        /// The highest feature level that the new node understands.
+        max_level: Level,
+    },
+    /// The requested leader is not a voter.
+    NotVoter(NodeId),
+    /// Another leadership transfer is under way.
+    TransferUnderWay {
+        /// The target of the leadership transfer that is under way.
+        to: NodeId,
+    },
+    /// No other voter can take over the leadership. Each one has been silent for an election timeout, or cannot accept entries.
+    NobodyElse,
+    /// The successor has not caught up and won an election within an election timeout. The old leader continues.
+    NotTakenOver {
+        /// The node that failed to take over the leadership.
+        to: NodeId,
+    },
+}
+
+impl std::error::Error for ClusterRefusal {}
+
+impl std::fmt::Display for ClusterRefusal {
+    /// Writes the reason for the refusal as one sentence, with advice where possible.
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        match self {
+            ClusterRefusal::NotLeader { .. } => f.write_str("this node does not lead"),
+            ClusterRefusal::NotYet => {
+                f.write_str("the leader is new or is transferring the leadership: try again")
+            }
+            ClusterRefusal::UnderWay => {
+                f.write_str("an earlier membership change is not complete yet: try again later")
+            }
+            ClusterRefusal::IdInvalid => write!(
+                f,
+                "node ids are numbers from 1 to {MAX_NODE_ID}, and a new one is at most {MAX_ID_STEP} above the last: leave the id out, and the \
+                 node gets the next one"
+            ),
+            ClusterRefusal::IdUsed { node, next } => write!(
+                f,
+                "the id {} is not above all earlier ids, and ids are never reused: the next free id is {}",
+                node.get(),
+                next.get()
+            ),
+            ClusterRefusal::AlreadyMember(node) => {
+                write!(f, "node {} is a member already, with another address", node.get())
+            }
+            ClusterRefusal::AddressUsed { by } => {
+                write!(f, "node {} has this address: use another address", by.get())
+            }
+            ClusterRefusal::AddressInvalid => {
+                write!(f, "an address is host:port of 1 to {MAX_ADDRESS_BYTES} bytes")
+            }
+            ClusterRefusal::NotMember(node) => {
+                write!(f, "node {} is not a member (a node to be replaced must be a voter)", node.get())
+            }
+            ClusterRefusal::LastVoter => {
+                f.write_str("the last voter cannot be removed: add another voter first")
+            }
+            ClusterRefusal::TooMany => write!(f, "a cluster has {MAX_MEMBERS_COUNT} members at most"),
+            ClusterRefusal::NoQuorum { silent } => {
+                f.write_str("this change would leave no quorum, because these nodes do not answer:")?;
+                silent.iter().try_for_each(|node| write!(f, " {}", node.get()))?;
+                f.write_str("; bring them back or remove them first")
+            }
+            ClusterRefusal::LevelTooLow { level, max_level } => write!(
+                f,
+                "the cluster is at feature level {level}, but the joining node supports at most {max_level}"
+            ),
+            ClusterRefusal::NotVoter(node) => {
+                write!(f, "node {} is not a voter, and only a voter can lead", node.get())
+            }
+            ClusterRefusal::TransferUnderWay { to } => {
+                write!(f, "the leadership is being handed to node {} already", to.get())
+            }
+            ClusterRefusal::NobodyElse => {
+                f.write_str("no other voter answers, so none can take over the leadership")
+            }
+            ClusterRefusal::NotTakenOver { to } => write!(
+                f,
+                "node {} did not take over within an election timeout: the old leader continues",
+                to.get()
+            ),
+        }
+    }
+}
+
+impl Membership {
+    /// Whether a change of voters is under way.
+    pub fn is_joint(&self) -> bool {
+        !self.voters_outgoing.is_empty()
+    }
+
+    /// The highest node id that the cluster has used so far.
+    pub fn id_last(&self) -> u64 {
+        self.members().last().map_or(0, |node| node.get()).max(self.id_given)
+    }
+
+    /// Whether `node` has never been a member of this cluster and may still become one.
+    pub fn is_unused(&self, node: NodeId) -> bool {
+        node.get() > self.id_last() || self.reserved_ids.contains(&node)
+    }
+
+    /// The membership to append for `change`; a joint one if a voter is removed. `None` if there is nothing to change.
+    ///
+    /// # Errors
+    /// If this membership does not allow the change.
+    pub fn after(&self, change: &Change) -> Result<Option<Membership>, ClusterRefusal> {
+        if self.is_joint() {
+            return Err(ClusterRefusal::UnderWay);
+        }
+        match change {
+            Change::Add { node, address, voter, replaces } => {
+                self.after_add(*node, address, *voter || replaces.is_some(), *replaces)
+            }
+            Change::Promote { node } if self.voters.contains(node) => Ok(None),
+            Change::Promote { node } if !self.learners.contains(node) => {
+                Err(ClusterRefusal::NotMember(*node))
+            }
+            Change::Promote { node } if self.promotions.contains_key(node) => Ok(None),
+            Change::Promote { node } => {
+                let mut next = self.clone();
+                next.promotions.insert(*node, None);
+                Ok(Some(next))
+            }
+            Change::Remove { node } => self.after_remove(*node).map(Some),
+        }
+    }
+
+    fn after_add(
+        &self,
+        node: Option<NodeId>,
+        address: &str,
+        promote: bool,
+        replaces: Option<NodeId>,
+    ) -> Result<Option<Membership>, ClusterRefusal> {
+        // A new node id must be higher than all earlier ids, but by at most `MAX_ID_STEP`. Otherwise one mistyped, huge id could use up all remaining ids.
+        let Some(lowest) = NodeId::checked(self.id_last() + 1) else { return Err(ClusterRefusal::IdInvalid) };
+        let node = node.unwrap_or(lowest);
+        if node.get() > self.id_last().saturating_add(MAX_ID_STEP) {
+            return Err(ClusterRefusal::IdInvalid);
+        }
+        if address.is_empty() || address.len() > MAX_ADDRESS_BYTES {
+            return Err(ClusterRefusal::AddressInvalid);
+        }
+        if self.members().contains(&node) {
+            // A node that joins with an empty directory assumes that it has lost data, so even a voter may repeat its request.
+            let is_repeated = self.addresses.get(&node).is_some_and(|known| known == address);
+            return if is_repeated { Ok(None) } else { Err(ClusterRefusal::AlreadyMember(node)) };
+        }
+        if !self.is_unused(node) {
+            return Err(ClusterRefusal::IdUsed { node, next: lowest });
+        }
+        if let Some((by, _)) = self.addresses.iter().find(|(_, known)| *known == address) {
+            return Err(ClusterRefusal::AddressUsed { by: *by });
+        }
+        if let Some(replaced) = replaces.filter(|replaced| !self.voters.contains(replaced)) {
+            return Err(ClusterRefusal::NotMember(replaced));
+        }
+        if self.members().len() >= MAX_MEMBERS_COUNT {
+            return Err(ClusterRefusal::TooMany);
+        }
+        let mut next = self.clone();
+        next.learners.insert(node);
+        if promote {
+            next.promotions.insert(node, replaces);
+        }
+        next.addresses.insert(node, address.to_owned());
+        next.id_given = self.id_last().max(node.get());
+        next.reserved_ids.remove(&node);
+        Ok(Some(next))
+    }
+
+    fn after_remove(&self, node: NodeId) -> Result<Membership, ClusterRefusal> {
+        let mut next = self.clone();
+        next.id_given = self.id_last();
+        if next.learners.remove(&node) {
+            next.drop_strangers();
+            return Ok(next);
+        }
+        if !next.voters.remove(&node) {
+            return Err(ClusterRefusal::NotMember(node));
+        }
+        if next.voters.is_empty() {
+            return Err(ClusterRefusal::LastVoter);
+        }
+        next.voters_outgoing.clone_from(&self.voters);
+        Ok(next)
+    }
+
+    /// The joint membership in which a learner becomes a voter, and the voter that it replaces is removed.
+    ///
+    /// # Panics
+    /// If the node is not a learner that waits for promotion, or a change is under way.
+    #[must_use]
+    pub fn promoted(&self, node: NodeId) -> Membership {
+        assert!(!self.is_joint(), "one change at a time");
+        let mut next = self.clone();
+        let replaced = next.promotions.remove(&node).expect("only a node that waits for it is promoted");
+        assert!(next.learners.remove(&node), "only a learner is promoted");
+        next.voters_outgoing.clone_from(&self.voters);
+        next.voters.insert(node);
+        if let Some(replaced) = replaced {
+            next.voters.remove(&replaced);
+        }
+        next.id_given = self.id_last();
+        next
+    }
+
+    /// The membership that ends joint consensus: the outgoing voter set is dropped.
+    #[must_use]
+    pub fn left(&self) -> Membership {
+        let mut next = self.clone();
+        next.id_given = self.id_last();
+        next.voters_outgoing.clear();
+        next.drop_strangers();
+        next
+    }
+
+    /// Cleans up after a membership change: drops the addresses of non-members, and cancels the planned promotions of nodes that are no longer learners.
+    fn drop_strangers(&mut self) {
+        let members = self.members();
+        self.addresses.retain(|node, _| members.contains(node));
+        let (learners, voters) = (&self.learners, &self.voters);
+        self.promotions.retain(|node, _| learners.contains(node));
+        for replaced in self.promotions.values_mut() {
+            *replaced = replaced.filter(|node| voters.contains(node));
+        }
+    }
+
+    /// Adds addresses of members that have none yet.
+    #[must_use]
+    pub fn with_addresses(mut self, known: &BTreeMap<NodeId, String>) -> Membership {
+        for node in self.members() {
+            if let Some(address) = known.get(&node).filter(|address| address.len() <= MAX_ADDRESS_BYTES) {
+                self.addresses.entry(node).or_insert_with(|| address.clone());
+            }
+        }
+        self
+    }
+
+    /// Whether this membership is a valid successor of `before`: voters change only through a joint membership (thesis 4.3), and the highest used
+    /// node id never falls.
+    pub(crate) fn follows(&self, before: &Membership) -> bool {
+        let enters = self.is_joint() && self.voters_outgoing == before.voters && !before.is_joint();
+        let leaves_or_keeps = !self.is_joint() && self.voters == before.voters;
+        (enters || leaves_or_keeps)
+            && self.id_last() >= before.id_last()
+            && self.reserved_ids.is_subset(&before.reserved_ids)
+    }
+
+    /// Whether the parts of this membership are consistent.
+    pub(crate) fn is_sound(&self) -> bool {
+        let is_learner = |node: &NodeId| self.learners.contains(node);
+        let members = self.members();
+        !self.voters.is_empty()
+            && self.learners.is_disjoint(&self.voters)
+            && self.learners.is_disjoint(&self.voters_outgoing)
+            && self.promotions.keys().all(is_learner)
+            && self.promotions.values().flatten().all(|node| self.is_voter(*node))
+            && self.addresses.keys().all(|node| members.contains(node))
+            && self.reserved_ids.is_disjoint(&members)
+    }
+}
+
+/// The maximum difference between the id of a new node and the highest node id used so far.
+pub const MAX_ID_STEP: u64 = 1 << 32;
+/// The longest address of a node, in bytes.
+pub const MAX_ADDRESS_BYTES: usize = 255;
+/// The maximum number of members after a change. Each heartbeat and each entry is sent to all of them.
+pub const MAX_MEMBERS_COUNT: usize = 31;

@@ -1,0 +1,293 @@
+//! The leader's work (thesis 3.5, 3.6.2, 6.4): proposals, replication, the commit rule, and reads.
+
+use bytes::Bytes;
+
+use crate::quorum;
+use crate::raft::Raft;
+use crate::ready::{Fetch, FetchFor, Refusal};
+use crate::replication::progress::{Progress, Sending};
+use crate::role::RoleState;
+use crate::types::entry::{Entry, Membership, Payload};
+use crate::types::message::{Envelope, Message};
+use crate::types::{EntryId, Index, NodeId};
+
+impl Raft {
+    /// Appends a command to the log, or refuses it without any effect.
+    pub(crate) fn on_propose(&mut self, ticket: u64, command: Bytes, timestamp_ms: u64) {
+        // If all entries are committed, `max_uncommitted_bytes` does not apply. Otherwise a command larger than that limit could never be accepted.
+        let uncommitted_bytes = self.log.uncommitted_bytes();
+        let over_budget = uncommitted_bytes > 0
+            && uncommitted_bytes.saturating_add(command.len()) > self.config.max_uncommitted_bytes;
+        let refusal = if !matches!(self.role, RoleState::Leader(_)) {
+            Refusal::NotLeader { leader: self.leader() }
+        } else if self.is_paused() {
+            Refusal::DiskFull
+        } else if self.successor().is_some() {
+            Refusal::HandingOver
+        } else if command.len() > self.config.max_command_bytes {
+            Refusal::TooLarge
+        } else if over_budget || self.log.is_full() {
+            Refusal::Overloaded
+        } else {
+            let id = self.append_own(Payload::Command(command), timestamp_ms);
+            self.out.accepted.push((ticket, id));
+            return;
+        };
+        self.out.refused.push((ticket, refusal));
+    }
+
+    /// The bytes of uncommitted entries, as they count against `max_uncommitted_bytes`.
+    pub fn uncommitted_bytes(&self) -> usize {
+        self.log.uncommitted_bytes()
+    }
+
+    /// The largest number of entry bytes in flight (sent but not acknowledged) to any one peer. It exceeds `max_inflight_bytes` by at most one
+    /// message. 0 if this node is not the leader.
+    pub fn inflight_bytes(&self) -> usize {
+        let RoleState::Leader(leader) = &self.role else { return 0 };
+        leader.peers.values().map(|peer| peer.inflight().1).max().unwrap_or(0)
+    }
+
+    /// The highest value that a quorum has reached: this leader has the value `own`, and `of` gives the value of each peer.
+    pub(crate) fn quorum_reached<T: Copy + Default + Ord>(
+        &self,
+        membership: &Membership,
+        own: T,
+        of: impl Fn(&Progress) -> T,
+    ) -> T {
+        let peers = &self.role.lead().peers;
+        let value =
+            |voter| if voter == self.config.node { own } else { peers.get(&voter).map_or(T::default(), &of) };
+        quorum::reached(membership, value)
+    }
+
+    /// The ticks since the leader last heard from a quorum. `own_ticks` is the value for the leader itself: 0 includes the leader in the quorum, and
+    /// `u64::MAX` excludes it.
+    pub(crate) fn quorum_silent_ticks(&self, own_ticks: u64) -> u64 {
+        let heard = |peer: &Progress| u64::MAX - peer.silent_ticks;
+        u64::MAX - self.quorum_reached(&self.membership(), u64::MAX - own_ticks, heard)
+    }
+
+    /// Advances the leader's timers. Steps down without a quorum or if the disk hangs, and sends heartbeats when they are due.
+    pub(crate) fn on_leader_tick(&mut self, elapsed: u64) {
+        self.weigh_clocks();
+        let timeout = self.config.election_timeout_ticks;
+        let leader = self.role.lead_mut();
+        for peer in leader.peers.values_mut() {
+            peer.silent_ticks = peer.silent_ticks.saturating_add(elapsed);
+            // Forget the clock reading of a silent peer. Otherwise wrong readings could accumulate over time until they form a quorum.
+            peer.clock.take_if(|_| peer.silent_ticks / 2 >= timeout);
+        }
+        // If the leader's own disk hangs, the followers still commit entries, but the leader applies none, so clients get no answers. Its heartbeats
+        // would still prevent a new election. So the leader steps down if the other nodes form a quorum without it.
+        //
+        // Watching disk writes is not enough. If a disk read of unapplied entries hangs, these entries pile up in memory until the leader refuses all
+        // proposals. Then it starts no new writes. So pending disk reads are watched too.
+        let reads = self.reading_back || leader.peers.values().any(|peer| peer.fetching.is_some());
+        let owes = !leader.peers.is_empty() && (self.log.writes_under_way() > 0 || reads);
+        leader.disk_silent_ticks = if owes { leader.disk_silent_ticks.saturating_add(elapsed) } else { 0 };
+        let disk_hangs = leader.disk_silent_ticks >= timeout.saturating_mul(MAX_DISK_SILENT_TIMEOUTS);
+        leader.heartbeat_elapsed_ticks = leader.heartbeat_elapsed_ticks.saturating_add(elapsed);
+        let due = leader.heartbeat_elapsed_ticks >= self.config.heartbeat_ticks;
+        // Check-quorum (thesis 6.2): a leader that does not reach a quorum cannot serve clients, and the nodes that still hear it must be
+        // free to elect another leader.
+        if self.quorum_silent_ticks(0) >= timeout {
+            return self.become_follower(None, "no quorum answered within the election timeout");
+        }
+        self.on_watch_tick(elapsed, disk_hangs && self.quorum_silent_ticks(u64::MAX) < timeout);
+        // Check the role again, because `on_watch_tick` may have made this leader step down.
+        if let RoleState::Leader(leader) = &mut self.role {
+            if due {
+                leader.clocks.asked = (leader.round + 1, self.wall_ms);
+                self.broadcast_heartbeat();
+            }
+            self.append_for_rejoin();
+            self.on_changes_tick(elapsed);
+            self.on_transfer_tick(elapsed);
+        }
+    }
+
+    /// Sends a heartbeat of a new round to each peer. The commit index in it is capped at the last entry that the peer has acknowledged in this term,
+    /// because the peer's later entries may come from a deposed leader (hashicorp/raft #695).
+    pub(crate) fn broadcast_heartbeat(&mut self) {
+        let (from, term, commit) = (self.config.node, self.hard_state.term, self.commit);
+        let (led_ms, leader) = (self.led_ms(), self.role.lead_mut());
+        leader.heartbeat_elapsed_ticks = 0;
+        leader.round = leader.round.checked_add(1).expect("rounds are never 2^64");
+        leader.clocks.timed_round.get_or_insert((leader.round, led_ms));
+        let hands_over = leader.transfer.is_some_and(|transfer| transfer.has_begun);
+        let asks_promise = self.config.lease.is_some() && !hands_over;
+        for (to, peer) in &leader.peers {
+            // Send the id of the peer's last acknowledged entry, so that the peer can check that it still holds that entry. If the entry is compacted
+            // here, its id is unknown: then the heartbeat carries a zero id and commit index 0.
+            let held = self.log.id_at(peer.matched).unwrap_or(EntryId::ZERO);
+            let capped = commit.min(held.index);
+            let (round, seal, loss) = (leader.round, peer.seal, peer.loss);
+            let message = Message::Heartbeat { commit: capped, round, asks_promise, held, seal, loss };
+            self.out.send.push(Envelope { from, to: *to, term, message });
+        }
+        self.note_round();
+        self.urge_successor();
+    }
+
+    /// Records that a peer has answered in this term, and returns its progress. `None` if this node does not lead or does not know the peer.
+    fn heard_peer(&mut self, from: NodeId) -> Option<&mut Progress> {
+        let progress = self.role.peer_mut(from)?;
+        progress.silent_ticks = 0;
+        Some(progress)
+    }
+
+    /// A peer has all entries up to `matched` on its disk.
+    pub(crate) fn on_append_response(&mut self, from: NodeId, matched: Index) {
+        let (last, commit) = (self.log.last.index, self.commit);
+        let Some(progress) = self.heard_peer(from) else { return };
+        assert!(matched <= last, "a peer acknowledges only entries that it was sent");
+        if progress.on_acknowledged(matched) {
+            // An acknowledgement of entries that are already committed cannot advance the commit index.
+            if matched > commit {
+                self.advance_commit();
+            }
+            self.urge_successor();
+        }
+    }
+
+    /// A peer lacks the entry before the ones that were sent, so the leader retries at a lower index. The peer's hint and the terms in the
+    /// leader's log together skip a whole run of conflicting entries at a time (thesis 3.5).
+    pub(crate) fn on_append_rejected(&mut self, from: NodeId, prev: Index, hint: EntryId) {
+        let found = self.log.last_at_or_below(hint);
+        // If the peer's conflict hint lies before the start of the leader's log, the peer needs compacted entries. In that case, lower the peer's
+        // next index directly to a compacted entry. The leader then offers its snapshot without another probe.
+        let is_compacted = found.index > hint.index || found.term > hint.term;
+        let agreed = if is_compacted { hint.index.min(found.index.prev()) } else { found.index };
+        if let Some(progress) = self.heard_peer(from) {
+            progress.on_rejected(prev, agreed);
+        }
+    }
+
+    /// Handles a heartbeat response: records the peer's clock and lease promise, probes for lost appends, and answers confirmed reads.
+    pub(crate) fn on_heartbeat_response(&mut self, from: NodeId, round: u64, wall_ms: u64, promise_us: u64) {
+        self.on_clock_shown(from, round, wall_ms);
+        let RoleState::Leader(leader) = &self.role else { return };
+        let newest_round = leader.round;
+        assert!(round <= newest_round, "a peer answers rounds that began");
+        let Some(progress) = self.heard_peer(from) else { return };
+        if progress.on_round_answered(round) {
+            // The peer answered a heartbeat, but not an earlier append: the append was lost, or the peer's disk is slow. Find out with an empty
+            // append. The peer rejects it if entries are missing, and otherwise acknowledges it once they are durable.
+            progress.sent_round = newest_round;
+            let before = progress.next.prev();
+            let prev = self.log.id_at(before).expect("entries that were sent to a peer are in the log");
+            self.send(from, Message::AppendRequest { prev, entries: Vec::new(), commit: self.commit });
+        }
+        self.on_promised(from, round, promise_us);
+        self.serve_reads();
+        self.urge_successor();
+    }
+
+    /// Handles a report that messages to `peer` were dropped unsent: replication restarts after the peer's match index. The first probe waits until
+    /// the peer answers a heartbeat. Otherwise, with an unreachable peer, each dropped probe would trigger another one.
+    pub(crate) fn on_dropped(&mut self, peer: NodeId) {
+        if let Some(progress) = self.role.peer_mut(peer) {
+            progress.next = progress.matched.next();
+            progress.sending = Sending::Probe { asked: true, bare: true };
+        }
+    }
+
+    /// Advances the commit index to the last entry that a quorum has persisted, if that entry is of the current term. The leader itself counts only
+    /// for the entries that it has persisted.
+    ///
+    /// An entry of an older term can still be replaced, even if a majority holds it (thesis figure 3.7). So such an entry is committed only together
+    /// with a later entry of the current term (thesis 3.6.2).
+    pub(crate) fn advance_commit(&mut self) {
+        let persisted = self.log.persisted();
+        let held = self.quorum_reached(&self.membership(), persisted, Progress::counted);
+        assert!(held <= self.log.last.index, "no quorum holds more than the leader");
+        let is_own = self.log.term_at(held) == Some(self.hard_state.term);
+        if held > self.commit && is_own {
+            self.commit_through(held);
+            self.watch_disk();
+            self.role.lead_mut().watch.uncommitted_ticks = 0;
+        }
+    }
+
+    /// Sends each peer the entries that it lacks, up to the limit for unacknowledged appends. Entries are batched into as few messages as possible.
+    pub(crate) fn send_appends(&mut self) {
+        let RoleState::Leader(leader) = &self.role else { return };
+        let (last, max_bytes, round) = (self.log.last.index, self.config.max_append_bytes, leader.round);
+        let peers: Vec<NodeId> = leader.peers.keys().copied().collect();
+        for to in peers {
+            // The loop ends: each message with entries counts toward the limit of unanswered messages, and a probe or a snapshot offer is sent only once.
+            while let Some(progress) =
+                self.role.peer_mut(to).filter(|progress| progress.has_room(&self.config))
+            {
+                let next = progress.next;
+                if next <= self.log.base.index {
+                    progress.on_behind_log();
+                }
+                let entries = self.log.entries(next, last, max_bytes);
+                match (&progress.sending, entries) {
+                    (Sending::Snapshot { .. }, _) => {
+                        progress.sending = Sending::Snapshot { offered: true };
+                        progress.sent_round = round;
+                        self.send(to, Message::SnapshotOffer { last: self.snapshot });
+                    }
+                    // If the entries are no longer in memory, the leader sends an empty probe. It reads entries from disk only after it has found
+                    // where the peer's log matches its own.
+                    (Sending::Probe { bare: true, .. }, _) => self.send_entries(to, Vec::new()),
+                    (Sending::Probe { .. }, entries) => self.send_entries(to, entries.unwrap_or_default()),
+                    (Sending::Replicate { .. }, _) if next > last => break,
+                    (Sending::Replicate { .. }, Some(entries)) => self.send_entries(to, entries),
+                    (Sending::Replicate { .. }, None) => {
+                        if progress.fetching.is_none() {
+                            progress.fetching = Some(next);
+                            self.fetch(to, FetchFor::Append, next, last);
+                        }
+                        break;
+                    }
+                }
+            }
+        }
+    }
+
+    /// Sends `entries`, which must be the next ones for this peer.
+    fn send_entries(&mut self, to: NodeId, entries: Vec<Entry>) {
+        let leader = self.role.lead_mut();
+        let progress = leader.peers.get_mut(&to).expect("entries are sent to peers");
+        let before = progress.next.prev();
+        let prev = self.log.id_at(before).expect("the entry before the next one for a peer is in the log");
+        let bytes = entries.iter().map(Entry::window_bytes).sum();
+        let last = entries.last().map_or(before, |entry| entry.id.index);
+        assert!(last <= self.log.last.index, "no more is sent than the leader holds");
+        progress.on_sent(last, bytes, leader.round);
+        self.send(to, Message::AppendRequest { prev, entries, commit: self.commit });
+    }
+
+    /// Requests a disk read of entries for `peer` that are no longer in memory, from `from` up to `through` at most.
+    pub(crate) fn fetch(&mut self, peer: NodeId, purpose: FetchFor, from: Index, through: Index) {
+        let (through, max_bytes) =
+            (through.min(self.log.window_first().prev()), self.config.max_append_bytes);
+        self.out.fetches.push(Fetch { peer, purpose, from, through, max_bytes });
+    }
+
+    /// Sends `peer` the entries that were read from disk for it, if they are still the next ones for the peer and still match the log. During the
+    /// disk read, the peer may have advanced, or this node may have lost and regained the leadership.
+    pub(crate) fn on_fetched(&mut self, peer: NodeId, entries: Vec<Entry>) {
+        let RoleState::Leader(leader) = &mut self.role else { return };
+        leader.disk_silent_ticks = 0;
+        let Some(progress) = leader.peers.get_mut(&peer) else { return };
+        let Some(from) = progress.fetching.take() else { return };
+        let fits = |(place, entry): (usize, &Entry)| {
+            let index = (place as u64).checked_add(from.0).map(Index);
+            index == Some(entry.id.index) && self.log.id_at(entry.id.index) == Some(entry.id)
+        };
+        let wanted = from == progress.next && matches!(progress.sending, Sending::Replicate { .. });
+        let wanted = !entries.is_empty() && wanted;
+        if wanted && entries.iter().enumerate().all(fits) && progress.has_room(&self.config) {
+            self.send_entries(peer, entries);
+        }
+    }
+}
+
+/// The leader steps down if its own disk has not answered for this many election timeouts. The limit is generous, because a new leader's disk may be
+/// just as slow.
+const MAX_DISK_SILENT_TIMEOUTS: u64 = 4;

@@ -1,0 +1,114 @@
+//! Snapshots in the protocol (thesis 5). If a follower needs entries that the leader has compacted, the leader offers a snapshot. The
+//! follower installs it and continues its log after it. The state itself travels outside of the protocol.
+
+use crate::event::Fact;
+use crate::raft::Raft;
+use crate::role::RoleState;
+use crate::types::entry::HardState;
+use crate::types::message::Message;
+use crate::types::snapshot::SnapshotMeta;
+use crate::types::{EntryId, Index, NodeId};
+
+impl Raft {
+    /// Handles the leader's offer of a snapshot that ends with `last`. If this node already holds all covered entries, it acknowledges them. If it
+    /// needs the snapshot, it passes the offer to the caller, which fetches the snapshot. A node that has lost its own snapshot ignores an offer that
+    /// is too old to replace it.
+    pub(crate) fn on_snapshot_offer(&mut self, from: NodeId, last: EntryId) {
+        self.hear_leader(from);
+        if !self.may_acknowledge() {
+            return;
+        }
+        if self.log.term_at(last.index) == Some(last.term) {
+            // This node's log matches the leader's log up to `last`. These entries are committed, because the leader's snapshot covers them.
+            self.commit_through(last.index);
+        }
+        if self.lacks(last) {
+            self.out.offers.push((from, last));
+        } else if last.index <= self.log.at_hand() {
+            let matched = self.commit.min(self.log.at_hand());
+            self.promise(from, Message::AppendResponse { matched });
+        }
+    }
+
+    /// Installs or refuses a snapshot that has arrived from a peer and is on disk. The snapshot is refused if it is invalid or this node does not
+    /// need it. The commit index never falls (thesis 5.2).
+    ///
+    /// This node first adopts the term in which the snapshot was taken, if that term is newer. Otherwise it could acknowledge the snapshot to an
+    /// outdated leader, which would count the acknowledgement for its own, different entries at the same indices.
+    pub(crate) fn on_snapshot_received(&mut self, meta: SnapshotMeta) {
+        let last = meta.last;
+        assert!(meta.term >= last.term, "a snapshot is taken in the term of its last entry or later");
+        if self.refute_snapshot(&meta).is_some() {
+            self.out.refused_snapshot = Some(last);
+            return;
+        }
+        if meta.term > self.hard_state.term {
+            self.adopt_term(meta.term);
+        }
+        let leads = matches!(self.role, RoleState::Leader(_));
+        if !leads && self.log.term_at(last.index) == Some(last.term) {
+            self.commit_through(last.index);
+        }
+        // A node with damaged entries or a lost snapshot may need the received snapshot even if its log reaches further.
+        let lacks = self.lacks(last);
+        if leads || !lacks {
+            self.out.refused_snapshot = Some(last);
+            return;
+        }
+        if last.term > self.hard_state.term {
+            self.set_hard_state(HardState { term: last.term, vote: None, ..self.hard_state });
+        }
+        let durable = self.commit.min(self.log.persisted());
+        self.log.install(&meta, durable);
+        self.commit = self.commit.max(last.index);
+        self.applied = last.index;
+        self.snapshot = last;
+        self.install = Some(meta);
+        self.out.facts.push(Fact::Installed { last });
+        if let Some(leader) = self.leader() {
+            self.promise(leader, Message::AppendResponse { matched: last.index });
+        }
+        assert!(self.log.base == last, "the log begins where the snapshot ends");
+    }
+
+    /// This node took a snapshot of its own state, and it is durable. Now the snapshot can be offered and the log compacted.
+    pub(crate) fn on_snapshot_taken(&mut self, last: EntryId) {
+        assert!(last.index <= self.applied, "a snapshot covers only applied entries");
+        if last.index > self.snapshot.index {
+            self.snapshot = last;
+        }
+    }
+
+    /// The log no longer holds the entries up to `base`. Peers that need them get the snapshot.
+    pub(crate) fn on_compacted(&mut self, base: EntryId) {
+        if base.index <= self.log.base.index {
+            // Nothing to do: an installed snapshot has already moved the start of the log to `base` or beyond.
+            return;
+        }
+        assert!(base.index <= self.snapshot.index, "a snapshot covers the entries that the log removes");
+        self.log.compact(base);
+        if let RoleState::Leader(leader) = &mut self.role {
+            for progress in leader.peers.values_mut().filter(|progress| progress.next <= base.index) {
+                progress.on_behind_log();
+            }
+        }
+    }
+
+    /// The last entry that the newest durable snapshot covers, or [`EntryId::ZERO`].
+    pub fn snapshot(&self) -> EntryId {
+        self.snapshot
+    }
+
+    /// The last compacted entry, after which the log begins; `EntryId::ZERO` if nothing is compacted.
+    pub fn base(&self) -> EntryId {
+        self.log.base
+    }
+
+    /// The last entry that all peers have acknowledged, not counting peers that need a snapshot anyway. `None` unless this node leads. If
+    /// the log were compacted further, the slowest peer would need a whole snapshot.
+    pub fn slowest_peer(&self) -> Option<Index> {
+        let RoleState::Leader(leader) = &self.role else { return None };
+        let reached = leader.peers.values().filter(|progress| !progress.wants_snapshot());
+        reached.map(|peer| peer.matched).min()
+    }
+}

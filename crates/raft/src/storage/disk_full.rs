@@ -1,0 +1,171 @@
+//! The behaviour of a node while its disk is full (thesis 3.8: a node promises nothing that is not on its disk).
+//!
+//! The log reports a full disk only where it reserves space, so after a refused write the log is unchanged. The node then pauses: it takes
+//! no entries and no proposals, gives up the leadership and does not stand for election. It still votes, because the log reserves space for
+//! term and vote. Entries that could not be written stay in memory. The node tries to write them again, at growing intervals up to a bound.
+//! Once there is disk space, it continues as if its disk had been slow.
+
+use crate::event::Fact;
+use crate::membership::change::ClusterRefusal;
+use crate::raft::Raft;
+use crate::role::RoleState;
+use crate::types::message::{Envelope, Message};
+use crate::types::{EntryId, WriteNumber};
+
+/// The state of a node whose disk is full (`storage/disk_full.rs`).
+#[derive(Copy, Clone, PartialEq, Eq, Hash, Debug)]
+pub(crate) struct Pause {
+    /// The ticks until the next attempt to write to the full disk.
+    pub(crate) retry_in_ticks: u64,
+    /// The current interval between write attempts, in ticks. It doubles after each failed attempt, up to two election timeouts.
+    pub(crate) waited_ticks: u64,
+    /// The pending write that tests whether the disk has free space again.
+    pub(crate) trying: Option<WriteNumber>,
+    /// Whether the disk is too full even for the hard state (term and vote). If so, the node does not write the hard state until the next retry is due.
+    pub(crate) hard_state_waits: bool,
+}
+
+impl Raft {
+    /// Whether this node's disk is full. Such a node accepts no new entries. If it is the leader, it gives up the leadership.
+    pub fn is_paused(&self) -> bool {
+        self.pause.is_some()
+    }
+
+    /// The disk had no space for write `from`: neither it nor the later ones that are under way are carried out.
+    ///
+    /// # Panics
+    /// If no such write is under way.
+    pub(crate) fn on_no_room(&mut self, from: WriteNumber) {
+        assert!(from <= self.write_number, "only a write that was handed out is refused");
+        let carried_log = self.log.on_refused(from);
+        self.anew = true;
+        self.hard_state_is_new |= self.hard_state_write >= from;
+        if let Some((_, meta)) = self.installing.take_if(|(number, _)| *number >= from) {
+            self.install = Some(meta);
+        }
+        let (shortest, longest) = (self.config.heartbeat_ticks, 2 * self.config.election_timeout_ticks);
+        let was_paused = self.is_paused();
+        let pause = self.pause.get_or_insert(Pause {
+            retry_in_ticks: shortest,
+            waited_ticks: shortest,
+            trying: None,
+            hard_state_waits: false,
+        });
+        if pause.trying.take_if(|trying| *trying >= from).is_some() {
+            pause.waited_ticks = pause.waited_ticks.saturating_mul(2).min(longest);
+            pause.retry_in_ticks = pause.waited_ticks;
+        }
+        pause.hard_state_waits |= !carried_log;
+        if !was_paused {
+            self.out.facts.push(Fact::Paused);
+            self.make_room_for_another();
+        }
+        assert!(self.is_paused(), "a node whose disk is full pauses");
+    }
+
+    /// Gives up the leadership or the candidacy because the disk is full. A leader hands over if a successor is ready.
+    fn make_room_for_another(&mut self) {
+        let leads = matches!(self.role, RoleState::Leader(_));
+        if matches!(self.role, RoleState::Follower(_)) || leads && !self.is_paused() {
+            return;
+        }
+        match self.transfer_target(None) {
+            Ok(to) if self.can_take_over(to) => self.give_way(to, DISK_FULL),
+            Err(ClusterRefusal::TransferUnderWay { .. }) => {}
+            // Become a follower at once. A candidate has no leadership to transfer. A leader does not wait for a successor to become ready, because
+            // it cannot accept proposals while its disk is full.
+            Ok(_) | Err(_) => self.become_follower(None, DISK_FULL),
+        }
+    }
+
+    /// Advances the timer for retrying a write that failed on a full disk. If the retry is due but there is nothing to write, the node stops treating
+    /// the disk as full.
+    pub(crate) fn on_pause_tick(&mut self, elapsed: u64) {
+        if let Some(pause) = &mut self.pause {
+            pause.retry_in_ticks = pause.retry_in_ticks.saturating_sub(elapsed);
+        }
+        let waits = self.log_waits() || self.hard_state_is_new;
+        if self.pause.is_some() && self.may_write_log() && !waits {
+            // There is no write to retry, so stop treating the disk as full. The next write will show whether the disk has space.
+            self.resume();
+        }
+    }
+
+    /// The ticks until the node retries a write that failed because the disk was full. `None` if no retry is needed, or a retry is already under way.
+    pub(crate) fn next_pause_ticks(&self) -> Option<u64> {
+        let pause = self.pause.filter(|pause| pause.trying.is_none());
+        pause.map(|pause| pause.retry_in_ticks)
+    }
+
+    /// Whether a received snapshot, new entries or repaired entries wait for a write.
+    pub(crate) fn log_waits(&self) -> bool {
+        self.install.is_some() || self.log.has_unwritten() || self.log.damage.has_unwritten()
+    }
+
+    /// Whether the next write may contain entries. While the disk is full, true only when a retry is due.
+    pub(crate) fn may_write_log(&self) -> bool {
+        self.pause.is_none_or(|pause| pause.trying.is_none() && pause.retry_in_ticks == 0)
+    }
+
+    /// Whether the next write may contain term and vote.
+    pub(crate) fn may_write_hard_state(&self) -> bool {
+        self.may_write_log() || self.pause.is_none_or(|pause| !pause.hard_state_waits)
+    }
+
+    /// If the disk is full, stores `number` in `pause.trying`. The write with this number is a retry: its result shows whether the disk has space again.
+    pub(crate) fn on_trial(&mut self, number: WriteNumber) {
+        if let Some(pause) = &mut self.pause {
+            assert!(pause.trying.is_none(), "one trial at a time");
+            pause.trying = Some(number);
+            pause.hard_state_waits = false;
+        }
+    }
+
+    /// Called when all writes up to `number` are durable. If one of them was a retry after a full disk, the node resumes normal operation.
+    pub(crate) fn on_room(&mut self, number: WriteNumber) {
+        if self.installing.as_ref().is_some_and(|(write, _)| *write <= number) {
+            self.installing = None;
+        }
+        if self.pause.is_some_and(|pause| pause.trying.is_some_and(|trying| trying <= number)) {
+            self.resume();
+        }
+    }
+
+    fn resume(&mut self) {
+        self.pause = None;
+        self.out.facts.push(Fact::Resumed);
+    }
+
+    /// While the disk is full, lowers outgoing acknowledgements to the last entry that is on disk or in a pending write. Drops messages
+    /// that depend on a term, a vote or a snapshot that cannot be written.
+    pub(crate) fn cap_promises(&self, promises: &mut Vec<Envelope>) {
+        if self.pause.is_none() {
+            return;
+        }
+        let through = self.log.written_through().min(self.log.damage.written_through());
+        let voids_vote = self.hard_state_is_new && !self.may_write_hard_state();
+        promises.retain_mut(|envelope| {
+            if let Message::AppendResponse { matched } = &mut envelope.message {
+                *matched = (*matched).min(through);
+                return !voids_vote && self.install.is_none();
+            }
+            !voids_vote
+        });
+    }
+
+    /// The last entry of this node's log, for the comparison with a candidate's log in a vote.
+    ///
+    /// Entries that could not be written because the disk is full do not count. This is safe because this node never acknowledged them. If they
+    /// counted, this node would refuse every candidate that lacks them. A node with a full disk cannot be a candidate itself, so the cluster could
+    /// stay without a leader.
+    pub(crate) fn binding_last(&self) -> EntryId {
+        if self.pause.is_none() || self.install.is_some() {
+            return self.log.last;
+        }
+        let index = self.log.written_through().max(self.commit).max(self.log.base.index);
+        self.log.id_at(index).expect("written and committed entries are in the log")
+    }
+}
+
+/// The reason that a leader reports when it gives up the leadership because its disk is full.
+pub(crate) const DISK_FULL: &str = "its disk is full";

@@ -1,0 +1,289 @@
+//! The repair of damaged entries by peers ("Protocol-Aware Recovery", FAST 2018). A node that has lost the bytes of entries asks its peers
+//! for them by their exact ids, and any peer that holds such an entry intact sends it. By log matching (thesis 3.5) a term and an index
+//! identify one entry for ever, committed or not. So the roles and terms of the two nodes do not matter. No leader is needed either: if all
+//! nodes have lost something, none could be elected.
+//!
+//! Repair must not disturb the other work: a node has one request under way at a time, requests and answers are bounded, the pause between
+//! fruitless rounds doubles, and only one read from the log for repairs runs at a time.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use crate::event::Fact;
+use crate::quorum;
+use crate::raft::Raft;
+use crate::ready::FetchFor;
+use crate::replication::progress::Progress;
+use crate::role::RoleState;
+use crate::types::entry::Entry;
+use crate::types::message::Message;
+use crate::types::{EntryId, Index, NodeId};
+
+/// The state of repairs (`storage/repair.rs`): this node's own requests, and the request of another node that it is answering.
+#[derive(Clone, PartialEq, Eq, Hash, Debug, Default)]
+pub(crate) struct Repair {
+    /// The peer that has not yet answered the current repair request.
+    pub(crate) asked: Option<NodeId>,
+    /// The peers that are still to be asked in this repair round.
+    pub(crate) unasked: Vec<NodeId>,
+    /// Ticks since the last repair request, or since the end of the last repair round.
+    pub(crate) elapsed_ticks: u64,
+    /// The pause before the next repair round, in ticks.
+    pub(crate) pause_ticks: u64,
+    /// Whether the current repair round has repaired anything. In one repair round, this node asks its peers one after the other for its lost data.
+    pub(crate) progressed: bool,
+    /// The index from which the next repair request lists missing entries. It moves past entries that no peer could supply, so that later entries are
+    /// requested too.
+    pub(crate) cursor: Index,
+    /// The nodes that have sent messages to this node since its start. This node also sends repair requests to them. It cannot rely on its list of
+    /// members alone, because the log entry with that list may be damaged.
+    pub(crate) heard: BTreeSet<NodeId>,
+    /// The peer for which a disk read of entries is under way. If the peer is a candidate that gets a donation, the second value is the last entry of
+    /// its log.
+    pub(crate) reading_for: Option<(NodeId, Option<EntryId>)>,
+    /// For each voter that has reported a lost snapshot: the last entry that the snapshot covered, according to the voter.
+    pub(crate) covered: BTreeMap<NodeId, EntryId>,
+}
+
+impl Raft {
+    /// Advances the repair timer of a damaged node, and sends the next repair request when it is due.
+    pub(crate) fn on_repair_tick(&mut self, elapsed: u64) {
+        if self.wants_repair() {
+            self.repair.elapsed_ticks = self.repair.elapsed_ticks.saturating_add(elapsed);
+        }
+        if self.repair_deadline_ticks() == Some(0) {
+            if self.repair.asked.is_some() { self.ask_next() } else { self.begin_round() }
+        }
+    }
+
+    /// If this node's log is damaged, records `from` as a peer to ask for repairs. The node cannot rely on its list of members alone, because the log
+    /// entry with that list may be damaged too.
+    pub(crate) fn hear_for_repair(&mut self, from: NodeId) {
+        if !self.log.damage.is_none() && self.repair.heard.len() < MAX_HEARD_LEN {
+            self.repair.heard.insert(from);
+        }
+    }
+
+    /// The ticks until the next repair request is due; `None` if no data is missing.
+    pub(crate) fn repair_deadline_ticks(&self) -> Option<u64> {
+        if !self.wants_repair() {
+            return None;
+        }
+        let due =
+            if self.repair.asked.is_some() { self.repair_answer_ticks() } else { self.repair.pause_ticks };
+        Some(due.saturating_sub(self.repair.elapsed_ticks))
+    }
+
+    /// Whether this node needs data from a peer: intact copies of damaged entries, or a replacement for a lost snapshot.
+    fn wants_repair(&self) -> bool {
+        self.log.damage.state_lost || self.log.damage.missing().next().is_some()
+    }
+
+    /// For how many ticks this node waits for the answer to a repair request.
+    fn repair_answer_ticks(&self) -> u64 {
+        self.config.heartbeat_ticks.saturating_mul(2)
+    }
+
+    /// Starts a repair round, which asks all known nodes one after the other. The newest membership entry may be damaged, so the round also
+    /// includes the nodes in the settings and the nodes that have sent messages.
+    fn begin_round(&mut self) {
+        let mut peers: BTreeSet<NodeId> = self.membership().members();
+        peers.extend(self.config.addresses.keys());
+        peers.extend(&self.repair.heard);
+        peers.remove(&self.config.node);
+        // The leader is the busiest node, so it gets the repair request last.
+        let leader = self.leader();
+        self.repair.unasked = peers.into_iter().collect();
+        self.repair.unasked.sort_by_key(|peer| (Some(*peer) != leader, *peer));
+        self.repair.progressed = false;
+        self.repair.pause_ticks = self.repair.pause_ticks.saturating_mul(2).clamp(
+            self.repair_answer_ticks(),
+            self.config.election_timeout_ticks.saturating_mul(MAX_REPAIR_PAUSE_TIMEOUTS),
+        );
+        self.ask_next();
+    }
+
+    /// Sends the repair request to the next peer. If all peers have been asked and none could help, this node pauses. It then asks for its next group
+    /// of missing entries.
+    fn ask_next(&mut self) {
+        self.repair.elapsed_ticks = 0;
+        self.repair.asked = self.repair.unasked.pop();
+        match self.repair.asked {
+            Some(peer) => self.ask(peer),
+            None if self.repair.progressed => self.repair.pause_ticks = 0,
+            None => self.repair.cursor = self.wanted().last().map_or(Index(0), |id| id.index.next()),
+        }
+    }
+
+    /// The ids of the missing entries to ask for in the next repair request.
+    fn wanted(&self) -> Vec<EntryId> {
+        let from_cursor = self.log.damage.missing().filter(|id| id.index >= self.repair.cursor);
+        let wanted: Vec<EntryId> = from_cursor.take(MAX_REPAIR_IDS).collect();
+        if wanted.is_empty() { self.log.damage.missing().take(MAX_REPAIR_IDS).collect() } else { wanted }
+    }
+
+    fn ask(&mut self, peer: NodeId) {
+        let state_behind = self.log.damage.state_lost.then_some(self.log.base);
+        self.send(peer, Message::RepairRequest { wanted: self.wanted(), state_behind });
+    }
+
+    /// Answers a peer's repair request, in any role and any term. This node sends the requested entries that it holds; both term and index must
+    /// match. If this node has compacted the entries, it offers its snapshot instead.
+    pub(crate) fn on_repair_request(&mut self, from: NodeId, wanted: &[EntryId], behind: Option<EntryId>) {
+        if let Some(behind) = behind {
+            self.learn_from_lost_state(from, behind);
+        }
+        let held: Vec<EntryId> =
+            wanted.iter().copied().take(MAX_REPAIR_IDS).filter(|id| self.holds(*id)).collect();
+        let Some(first) = held.first() else {
+            return self.offer_state(from, wanted, behind);
+        };
+        if first.index >= self.log.window_first() {
+            let in_memory = held.iter().filter_map(|id| self.log.entry(id.index));
+            let entries = Entry::up_to_bytes(in_memory, self.config.max_append_bytes);
+            return self.send(from, Message::RepairResponse { entries, snapshot: EntryId::ZERO });
+        }
+        let consecutive =
+            held.iter().enumerate().take_while(|(place, id)| id.index.0 == first.index.0 + *place as u64);
+        let through = consecutive.last().map_or(first.index, |(_, id)| id.index);
+        // If another disk read for a repair is under way, the request is dropped. The peer will retry.
+        self.read_for(from, None, first.index, through);
+    }
+
+    /// Requests a disk read of entries to send to `peer`. Returns false if an earlier read of this kind is still under way.
+    ///
+    /// If `donated_after` is `None`, the peer needs the entries to repair its log. Otherwise the peer is a candidate that lacks the entries, and its
+    /// log ends with `donated_after`.
+    pub(crate) fn read_for(
+        &mut self,
+        peer: NodeId,
+        donated_after: Option<EntryId>,
+        from: Index,
+        through: Index,
+    ) -> bool {
+        let is_free = self.repair.reading_for.is_none();
+        if is_free {
+            self.repair.reading_for = Some((peer, donated_after));
+            self.fetch(peer, FetchFor::Repair, from, through);
+        }
+        is_free
+    }
+
+    /// Handles a voter's report that it has lost its snapshot. `behind` is the last entry that the voter has compacted.
+    ///
+    /// The voter once held the log up to `behind`, so the leader counts the report as one acknowledgement of these entries. As usual, a commit needs
+    /// acknowledgements from a quorum.
+    ///
+    /// Counting the report prevents a deadlock. The voter cannot send a normal acknowledgement until it gets a new snapshot. The leader cannot take
+    /// that snapshot until it commits the entries.
+    fn learn_from_lost_state(&mut self, from: NodeId, behind: EntryId) {
+        let RoleState::Leader(leader) = &self.role else { return };
+        let membership = self.membership();
+        if behind.index <= self.commit || !membership.is_voter(from) {
+            return;
+        }
+        self.repair.covered.insert(from, behind);
+        let (node, persisted, log, covered) =
+            (self.config.node, self.log.persisted(), &self.log, &self.repair.covered);
+        let held = quorum::reached(&membership, |voter| {
+            let lost = covered.get(&voter).filter(|last| log.id_at(last.index) == Some(**last));
+            let acknowledged = leader.peers.get(&voter).map_or(Index(0), Progress::counted);
+            if voter == node { persisted } else { acknowledged.max(lost.map_or(Index(0), |last| last.index)) }
+        });
+        let index = held.min(behind.index);
+        if index > self.commit {
+            let last = self.log.id_at(index).expect("entries that a quorum holds are in the leader's log");
+            self.commit_through(index);
+            self.out.facts.push(Fact::CommittedElsewhere { last, by: from });
+        }
+    }
+
+    /// Whether this node can send the entry: it holds exactly this id, undamaged.
+    fn holds(&self, id: EntryId) -> bool {
+        let is_at_hand = id.index <= self.log.persisted() || id.index >= self.log.window_first();
+        self.log.id_at(id.index) == Some(id)
+            && is_at_hand
+            && id.index > self.log.base.index
+            && !self.log.damage.is_hole(id.index)
+    }
+
+    /// Answers a repair request for which this node sends no entries. Offers this node's snapshot if it covers the wanted entries. If the peer has
+    /// lost its own snapshot and this node's is too old to replace it, asks the caller to take a new snapshot.
+    fn offer_state(&mut self, from: NodeId, wanted: &[EntryId], behind: Option<EntryId>) {
+        let (base, snapshot) = (self.log.base, self.snapshot);
+        let is_covered = wanted.iter().any(|id| id.index <= base.index && id.index <= snapshot.index);
+        let gives_state = behind.is_some_and(|behind| behind.index <= snapshot.index);
+        self.out.snapshot_wanted |= !gives_state && behind.is_some_and(|behind| behind.index <= self.applied);
+        let snapshot = if is_covered || gives_state { snapshot } else { EntryId::ZERO };
+        self.send(from, Message::RepairResponse { entries: Vec::new(), snapshot });
+    }
+
+    /// Sends entries that were read from disk to `peer`, as a repair or a donation. `entries` is empty if they were compacted meanwhile.
+    pub(crate) fn on_fetched_for_repair(&mut self, peer: NodeId, entries: Vec<Entry>) {
+        match self.repair.reading_for.take_if(|(reading_for, _)| *reading_for == peer) {
+            Some((_, Some(_))) if entries.is_empty() => {}
+            Some((_, Some(prev))) => self.send(peer, Message::Donation { prev, entries }),
+            Some((_, None)) | None => {
+                self.send(peer, Message::RepairResponse { entries, snapshot: EntryId::ZERO })
+            }
+        }
+    }
+
+    /// Handles a peer's answer to a repair request. Only entries that are missing here under exactly the same id are taken. No further
+    /// check is needed, because an id identifies one entry.
+    pub(crate) fn on_repair_response(&mut self, from: NodeId, entries: &[Entry], snapshot: EntryId) {
+        let taken = entries.iter().filter(|entry| self.log.cure(entry)).count() as u64;
+        if taken > 0 {
+            self.repair.progressed = true;
+            self.repair.pause_ticks = 0;
+            self.out.facts.push(Fact::Repaired { entries: taken, from });
+        }
+        let base = self.log.base;
+        if !self.log.damage.is_none() && snapshot.index > self.log.at_hand() && snapshot.index >= base.index {
+            self.out.offers.push((from, snapshot));
+        }
+        if self.repair.asked != Some(from) {
+            return;
+        }
+        if !self.wants_repair() {
+            self.repair.asked = None;
+        } else if taken > 0 {
+            self.repair.elapsed_ticks = 0;
+            self.ask(from);
+        } else {
+            self.ask_next();
+        }
+    }
+
+    /// Whether this node needs a snapshot that ends with `last`: some of the entries that it covers are not committed here, or are damaged.
+    pub fn lacks(&self, last: EntryId) -> bool {
+        let has_all = last.index <= self.commit.min(self.log.at_hand());
+        !has_all && last.index >= self.log.base.index
+    }
+
+    /// If the log was damaged and is now fully repaired, resets the repair state and reports `Fact::Whole`.
+    pub(crate) fn notice_whole(&mut self, was_damaged: bool) {
+        if was_damaged && self.log.damage.is_none() {
+            self.repair = Repair { reading_for: self.repair.reading_for, ..Repair::default() };
+            self.out.facts.push(Fact::Whole);
+        }
+    }
+
+    /// Reports what the disk had lost when this node started.
+    pub(crate) fn tell_damage(&mut self) {
+        let damage = &self.log.damage;
+        if let Some((first, last)) = damage.range() {
+            let entries = damage.len() as u64;
+            self.out.facts.push(Fact::Damaged { entries, first, last });
+        }
+        if damage.state_lost {
+            self.out.facts.push(Fact::StateLost { behind: self.log.base });
+        }
+    }
+}
+
+/// The maximum number of entry ids in one repair request.
+pub(crate) const MAX_REPAIR_IDS: usize = 256;
+/// A node with damaged data remembers the peers that send it messages, to ask them for repairs. This is the maximum number of such peers.
+const MAX_HEARD_LEN: usize = 32;
+/// The longest pause between two unsuccessful repair rounds, in election timeouts.
+const MAX_REPAIR_PAUSE_TIMEOUTS: u64 = 8;

@@ -1,0 +1,114 @@
+//! The contents of the log: entries, and the hard state that is persisted beside them (thesis 3.4, figure 3.1).
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+
+use bytes::Bytes;
+
+use crate::types::{EntryId, MAX_NUMBER, NodeId, Term};
+
+/// One slot of the log.
+#[derive(Clone, PartialEq, Eq, Hash, Debug)]
+pub struct Entry {
+    /// The term and index of this entry.
+    pub id: EntryId,
+    /// The leader's wall clock in milliseconds since 1970, never lower than that of the entry before.
+    /// The only clock that `apply` sees.
+    pub timestamp_ms: u64,
+    /// For how many milliseconds the cluster has had a leader, by the monotonic clocks of its leaders. It never falls, never jumps, and
+    /// never runs faster than real time. It stands still while no node leads. Durations that the replicated state depends on are measured
+    /// by it, because wall clocks jump.
+    pub uptime_ms: u64,
+    /// The content of the entry: a no-op, a command or a membership.
+    pub payload: Payload,
+}
+
+/// The content of a log entry.
+#[derive(Clone, PartialEq, Eq, Hash, Debug)]
+pub enum Payload {
+    /// The first entry of each leader. It commits the entries of earlier terms (thesis 3.6.2) and allows reads (6.4).
+    Noop,
+    /// A command for the state machine. The socket, the log, the peers and apply share the same buffer.
+    Command(Bytes),
+    /// The members from this entry on (thesis 4.1).
+    Membership(Arc<Membership>),
+}
+
+/// The members of the cluster. While a change is under way there are two sets of voters, and a majority of each must agree (joint
+/// consensus, thesis 4.3).
+#[derive(Clone, PartialEq, Eq, Hash, Debug, Default)]
+pub struct Membership {
+    /// The voters; while a change is under way, the new ones.
+    pub voters: BTreeSet<NodeId>,
+    /// The old voters while a change is under way, else empty.
+    pub voters_outgoing: BTreeSet<NodeId>,
+    /// Nodes that receive the log but never count in quorums. Invariant: disjoint from both voter sets.
+    pub learners: BTreeSet<NodeId>,
+    /// Learners that become voters automatically once they have caught up, each with the voter that it replaces, if any.
+    pub promotions: BTreeMap<NodeId, Option<NodeId>>,
+    /// The addresses of members that joined by a change. The initial members know each other's addresses from their settings.
+    pub addresses: BTreeMap<NodeId, String>,
+    /// The highest node id in use or used before, as recorded by the last membership change; see [`Membership::id_last`].
+    pub id_given: u64,
+    /// Ids up to `id_given` that were never used in this cluster: the members of the cluster from
+    /// which it was recovered. Each may join once, so that existing certificates stay usable.
+    pub reserved_ids: BTreeSet<NodeId>,
+}
+
+/// The state that a node must remember besides its log. If a node forgot its vote, a term could have two leaders (thesis 3.4).
+#[derive(Copy, Clone, PartialEq, Eq, Hash, Debug, Default)]
+pub struct HardState {
+    /// The highest term seen.
+    pub term: Term,
+    /// The node that this node voted for in the current term.
+    pub vote: Option<NodeId>,
+    /// This node may have forgotten entries and votes, because its data directory was empty or is an older copy: it neither votes nor counts until it has
+    /// caught up (`storage/rollback.rs`).
+    pub behind: bool,
+}
+
+impl HardState {
+    /// Encodes the hard state as two numbers: the term, and the vote (0: none). The highest bit of the vote, which no node id uses, stores the
+    /// `behind` flag.
+    pub fn numbers(self) -> [u64; 2] {
+        [self.term.0, self.vote.map_or(0, NodeId::get) | if self.behind { BEHIND } else { 0 }]
+    }
+
+    /// Decodes a hard state that `HardState::numbers` has encoded. Returns `None` if the term or the vote is out of range.
+    pub fn of_numbers([term, vote]: [u64; 2]) -> Option<HardState> {
+        let node = vote & !BEHIND;
+        let vote_is_sound = node == 0 || NodeId::checked(node).is_some();
+        let hard_state =
+            HardState { term: Term(term), vote: NodeId::checked(node), behind: vote & BEHIND != 0 };
+        (term <= MAX_NUMBER && vote_is_sound).then_some(hard_state)
+    }
+}
+
+/// The bit of the encoded vote that stores `HardState::behind`.
+const BEHIND: u64 = 1 << 63;
+
+impl Entry {
+    /// The first entry of every initial member's log: id 0:1, timestamp 0. No leader has term 0, so the entry has the same bytes in all
+    /// logs. The no-op of the first leader commits it.
+    pub fn bootstrap(membership: Membership) -> Entry {
+        let payload = Payload::Membership(Arc::new(membership));
+        Entry { id: EntryId::new(0, 1), timestamp_ms: 0, uptime_ms: 0, payload }
+    }
+}
+
+impl Membership {
+    /// A membership of these voters, with no change under way.
+    pub fn of_voters(voters: impl IntoIterator<Item = NodeId>) -> Membership {
+        Membership { voters: voters.into_iter().collect(), ..Membership::default() }
+    }
+
+    /// Whether `node` is a voter. In a joint membership, this includes both the old and the new voters.
+    pub fn is_voter(&self, node: NodeId) -> bool {
+        self.voters.contains(&node) || self.voters_outgoing.contains(&node)
+    }
+
+    /// All members, voters of both sets and learners, in order of their ids.
+    pub fn members(&self) -> BTreeSet<NodeId> {
+        self.voters.iter().chain(&self.voters_outgoing).chain(&self.learners).copied().collect()
+    }
+}

@@ -1,0 +1,246 @@
+//! The basic types of the protocol: ids, terms and indices. Each has its own type, so they cannot be mixed up. Terms and indices never wrap around on overflow.
+
+use std::fmt;
+use std::hash::{Hash, Hasher};
+
+use crate::types::mac;
+
+/// The highest term, index or round allowed in a log or a message. Real values are far lower, and adding two values cannot overflow.
+pub const MAX_NUMBER: u64 = 1 << 62;
+
+/// The highest valid node id. Ids only rise, so no node can be added after this id is used.
+pub const MAX_NODE_ID: u64 = 1 << 53;
+
+/// A node of the cluster. The cluster gives each id once and never reuses it. Zero is not an id.
+#[derive(Copy, Clone, PartialEq, Eq, PartialOrd, Ord, Hash)]
+pub struct NodeId(u64);
+
+impl NodeId {
+    /// The id with this number.
+    ///
+    /// # Panics
+    /// If `number` is zero or above [`MAX_NODE_ID`]. Numbers from the wire, from the disk or from a user go through [`NodeId::checked`].
+    pub const fn new(number: u64) -> NodeId {
+        assert!(number != 0 && number <= MAX_NODE_ID, "a node id is between 1 and MAX_NODE_ID");
+        NodeId(number)
+    }
+
+    /// The node id with this number; `None` if the number is 0 or above `MAX_NODE_ID`. Use it for numbers from the network, the disk or a user.
+    pub const fn checked(number: u64) -> Option<NodeId> {
+        if number == 0 || number > MAX_NODE_ID { None } else { Some(NodeId(number)) }
+    }
+
+    /// The node id as an integer.
+    pub const fn get(self) -> u64 {
+        self.0
+    }
+}
+
+/// Raft's logical clock (thesis 3.3). No leader has term 0: only the bootstrap entry carries it.
+#[derive(Copy, Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Default)]
+pub struct Term(pub u64);
+
+impl Term {
+    /// The term after this one.
+    ///
+    /// # Panics
+    /// If the term is `u64::MAX`: terms never wrap (a wrapped term would let an old leader win).
+    #[must_use]
+    pub fn next(self) -> Term {
+        Term(self.0.checked_add(1).expect("terms never wrap: 2^64 elections cannot have happened"))
+    }
+}
+
+/// The position of an entry in the log. The first entry has index 1; index 0 means "before the first entry".
+#[derive(Copy, Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Default)]
+pub struct Index(pub u64);
+
+impl Index {
+    /// The index after this one.
+    ///
+    /// # Panics
+    /// If the index is `u64::MAX`.
+    #[must_use]
+    pub fn next(self) -> Index {
+        self.plus(1)
+    }
+
+    /// The index before this one.
+    ///
+    /// # Panics
+    /// If the index is 0.
+    #[must_use]
+    pub fn prev(self) -> Index {
+        Index(self.0.checked_sub(1).expect("nothing stands before index 0"))
+    }
+
+    /// This index plus `count`.
+    ///
+    /// # Panics
+    /// If the result does not fit.
+    #[must_use]
+    pub fn plus(self, count: u64) -> Index {
+        Index(self.0.checked_add(count).expect("indices never wrap"))
+    }
+}
+
+/// The id of an entry. Term and index together identify one entry for ever (Log Matching, thesis 3.5).
+///
+/// Ids are ordered as logs are compared in votes: by term first, then by index (thesis 3.6.1).
+#[derive(Copy, Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Default)]
+pub struct EntryId {
+    /// The term of the leader that created the entry.
+    pub term: Term,
+    /// The position of the entry in the log.
+    pub index: Index,
+}
+
+impl EntryId {
+    /// The id `0:0`, which marks the position before the first entry.
+    pub const ZERO: EntryId = EntryId { term: Term(0), index: Index(0) };
+
+    /// Creates the id of the entry with this `term` and `index`.
+    pub const fn new(term: u64, index: u64) -> EntryId {
+        EntryId { term: Term(term), index: Index(index) }
+    }
+}
+
+/// The random id of a cluster. A node refuses messages and files that carry the id of another cluster.
+#[derive(Copy, Clone, PartialEq, Eq, PartialOrd, Ord, Hash)]
+pub struct ClusterId(pub [u8; 16]);
+
+/// The id of a Raft group within a cluster. Always 0 for now. The binary formats include it, so that a future version can run many groups on one log.
+#[derive(Copy, Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Default, Debug)]
+pub struct GroupId(pub u32);
+
+/// Identifies one start of a node's process. Each start has a higher `number` than the one before, and peers remember the newest id. If a node
+/// presents a lower `number`, or the same `number` with another `value`, it runs on an older copy of its data directory, or two processes run on copies
+/// of that directory.
+#[derive(Copy, Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
+pub struct StartId {
+    /// How many times the node has started on this data directory. Starts that no peer has seen are not counted.
+    pub number: u64,
+    /// A value that lets the node verify that it created this start id. The upper 32 bits are random. The lower 32 bits are a keyed hash
+    /// ([`seal`](crate::types::mac::seal)) of the random bits and `number`.
+    pub value: u64,
+}
+
+impl StartId {
+    /// Creates the id for a node's start with the counter `number`, authenticated with the secret `key` of the data directory. `random` distinguishes
+    /// starts with equal numbers.
+    pub fn new(key: u128, number: u64, random: u64) -> StartId {
+        let random = random >> 32;
+        StartId { number, value: random << 32 | mac::seal(key, [number, random]) >> 32 }
+    }
+
+    /// Whether this start id was created with the secret `key` of a node's data directory. A peer cannot forge such an id.
+    pub fn is_of(self, key: u128) -> bool {
+        self == StartId::new(key, self.number, self.value)
+    }
+
+    /// Whether this start id equals the start id `known` or has a higher `number`.
+    pub fn follows(self, known: StartId) -> bool {
+        self == known || self.number > known.number
+    }
+}
+
+/// The sequence number of a node's disk write. The same log index may be written twice with different entries, so only this number tells which write
+/// has completed (etcd/raft's "append ABA race").
+#[derive(Copy, Clone, PartialEq, Eq, PartialOrd, Ord, Default)]
+pub struct WriteNumber(pub u64);
+
+/// Hashes nothing on purpose. The simulator's state explorer identifies states by their hash, and states that differ only in write numbers
+/// behave in the same way.
+impl Hash for WriteNumber {
+    fn hash<H: Hasher>(&self, _: &mut H) {}
+}
+
+impl fmt::Display for NodeId {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "n{}", self.0)
+    }
+}
+
+impl fmt::Debug for NodeId {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        fmt::Display::fmt(self, f)
+    }
+}
+
+impl fmt::Display for Term {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "t{}", self.0)
+    }
+}
+
+impl fmt::Debug for Term {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        fmt::Display::fmt(self, f)
+    }
+}
+
+impl fmt::Display for Index {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{}", self.0)
+    }
+}
+
+impl fmt::Debug for Index {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "#{}", self.0)
+    }
+}
+
+impl fmt::Display for EntryId {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{}:{}", self.term.0, self.index.0)
+    }
+}
+
+impl fmt::Debug for EntryId {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        fmt::Display::fmt(self, f)
+    }
+}
+
+impl ClusterId {
+    /// Stands for "no cluster yet" in files and handshakes.
+    pub const NIL: ClusterId = ClusterId([0; 16]);
+
+    /// Creates the id of a new cluster: 96 bits of `random`, and 32 bits that tie the id to `token`, a hash of the cluster token.
+    pub fn new(token: u128, random: u128) -> ClusterId {
+        let random = random >> 32;
+        let words = [random >> 64, random & u128::from(u64::MAX)];
+        let tag = mac::seal(token, words.map(|word| u64::try_from(word).expect("64 bits fit")));
+        ClusterId((random << 32 | u128::from(tag >> 32)).to_be_bytes())
+    }
+
+    /// Whether this id was created with `token`, a hash of the cluster token.
+    pub fn has_token(self, token: u128) -> bool {
+        self == ClusterId::new(token, u128::from_be_bytes(self.0))
+    }
+
+    /// Parses a cluster id of 32 hex digits.
+    pub fn parse(text: &str) -> Option<ClusterId> {
+        let number = u128::from_str_radix(text, 16).ok().filter(|_| text.len() == 32)?;
+        Some(ClusterId(number.to_be_bytes()))
+    }
+}
+
+impl fmt::Display for ClusterId {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{:032x}", u128::from_be_bytes(self.0))
+    }
+}
+
+impl fmt::Debug for ClusterId {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        fmt::Display::fmt(self, f)
+    }
+}
+
+impl fmt::Debug for WriteNumber {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "w{}", self.0)
+    }
+}

@@ -1,0 +1,266 @@
+//! The messages between nodes. Each variant names the sender, the receiver, the moment at which it is sent, and the section of the thesis.
+
+use crate::types::entry::Entry;
+use crate::types::level::Level;
+use crate::types::{EntryId, Index, NodeId, Term};
+
+/// A message with its sender, receiver and term.
+#[derive(Clone, PartialEq, Eq, Hash, Debug)]
+pub struct Envelope {
+    /// The node that sends the message.
+    pub from: NodeId,
+    /// The node that receives the message.
+    pub to: NodeId,
+    /// The sender's term. For pre-vote requests and granted pre-votes, the term that the candidate would campaign in.
+    pub term: Term,
+    /// The Raft message that the envelope carries.
+    pub message: Message,
+}
+
+impl Envelope {
+    /// Merges `next` into this message if both acknowledge entries to the same leader in the same term: the higher index implies the lower one.
+    /// Returns true if it did. Then `next` need not be sent.
+    pub fn merge(&mut self, next: &Envelope) -> bool {
+        if let Message::AppendResponse { matched } = &mut self.message
+            && let Message::AppendResponse { matched: further } = next.message
+            && (self.to, self.term) == (next.to, next.term)
+        {
+            *matched = further.max(*matched);
+            return true;
+        }
+        false
+    }
+}
+
+/// A peer's report about itself in each heartbeat response: whether it could take over the leadership now.
+#[derive(Copy, Clone, PartialEq, Eq, Hash, Debug)]
+pub struct Standing {
+    /// The priority of the peer, see [`crate::config::Config::priority`].
+    pub priority: u8,
+    /// The write latency of the peer's disk, in ticks: the mean of recent writes. If the current write has already taken longer, this is its duration so far.
+    pub disk_ticks: u32,
+    /// Whether the peer recently gave up the leadership because its disk was too slow or its entries did not reach the followers.
+    pub rests: bool,
+    /// The peer can acknowledge no more entries for now: its disk or its in-memory window is full, or it has lost data.
+    pub full: bool,
+    /// Whether the peer may vote now, for itself or for another node. If leases are on, this is false for a while after each start, because the peer
+    /// may have forgotten a promise not to vote.
+    pub may_vote: bool,
+}
+
+impl Default for Standing {
+    /// A healthy node with the default priority.
+    fn default() -> Standing {
+        Standing {
+            priority: crate::config::MAX_PRIORITY,
+            disk_ticks: 0,
+            rests: false,
+            full: false,
+            may_vote: true,
+        }
+    }
+}
+
+/// A loss of acknowledged entries that a peer has reported to the leader (`storage/rollback.rs`).
+#[derive(Copy, Clone, PartialEq, Eq, Hash, Debug)]
+pub struct Loss {
+    /// A random number, never 0, that the peer chose when it reported its lost entries. The leader repeats the number in its answers, so the peer can
+    /// ignore answers to earlier reports.
+    pub number: u64,
+    /// The first entry that the leader appends after the report. The peer counts in quorums again once it holds this entry and knows that it is committed.
+    pub through: EntryId,
+}
+
+/// The content of an [`Envelope`].
+#[derive(Clone, PartialEq, Eq, Hash, Debug)]
+pub enum Message {
+    /// Pre-candidate to voters: "would you vote for me in this term?" Changes nothing at the receiver (thesis 9.6).
+    PreVoteRequest {
+        /// The last entry of the candidate's log.
+        last: EntryId,
+        /// Whether sender and receiver are the only two voters. Then the receiver may vote even if it has lost data (`storage/rollback.rs`).
+        two_voters: bool,
+    },
+    /// Voter to pre-candidate: the answer to a `PreVoteRequest`.
+    PreVoteResponse {
+        /// Whether the voter would vote for the pre-candidate. A refusal carries the voter's own term.
+        granted: bool,
+    },
+    /// Candidate to voters: "vote for me" (thesis 3.4, 3.6.1).
+    VoteRequest {
+        /// The last entry of the candidate's log.
+        last: EntryId,
+        /// Why the candidate started the election. This decides whether voters that hear a leader consider the request.
+        ground: Ground,
+        /// Whether sender and receiver are the only two voters. Then the receiver may vote even if it has lost data (`storage/rollback.rs`).
+        two_voters: bool,
+    },
+    /// Voter to candidate: the answer to a `VoteRequest`. A granted vote is sent only after it is durable.
+    VoteResponse {
+        /// Whether the vote was given.
+        granted: bool,
+        /// The voter's wall clock in milliseconds since 1970; 0 if the voter does not know it.
+        wall_ms: u64,
+    },
+    /// Voter to pre-candidate or candidate, instead of a refusal: entries that the candidate's log lacks. The candidate appends them to its
+    /// log and asks again (`election/catch_up.rs`).
+    Donation {
+        /// The id of the candidate's last entry. The voter's log also contains this entry.
+        prev: EntryId,
+        /// Consecutive entries; the first has index `prev.index + 1`.
+        entries: Vec<Entry>,
+    },
+    /// Leader to peer: entries that follow `prev`, or a probe without entries (thesis 3.5).
+    AppendRequest {
+        /// The entry that directly precedes `entries` in the leader's log.
+        prev: EntryId,
+        /// Consecutive entries; the first has index `prev.index + 1`.
+        entries: Vec<Entry>,
+        /// The leader's commit index. The receiver commits up to min(this, last entry that this request covers).
+        commit: Index,
+    },
+    /// Leader to peer: the peer needs entries that the leader has compacted, and a snapshot covers them (thesis 5.2). The peer fetches the
+    /// snapshot outside of the protocol. It answers with an `AppendResponse` once it holds all that the snapshot covers.
+    SnapshotOffer {
+        /// The last entry that the snapshot covers.
+        last: EntryId,
+    },
+    /// Peer to leader: all entries up to `matched` are on the peer's disk and equal to the leader's log. Sent only once these entries are
+    /// durable.
+    AppendResponse {
+        /// The index up to which the peer's log is durable and known to equal the leader's.
+        matched: Index,
+    },
+    /// Peer to leader: `prev` of the request is not in the peer's log (thesis 3.5, conflict hints as in its footnote).
+    AppendRejected {
+        /// The index of `prev` in the refused request, so that the leader recognises a stale refusal.
+        prev: Index,
+        /// The last entry at which the two logs may still agree. To find it, the peer searches its log backwards from index `prev`. It skips entries
+        /// with a higher term than the leader's entry at `prev`.
+        hint: EntryId,
+    },
+    /// Leader to peer, on a timer and when reads wait: "I still lead" (thesis 3.4, 6.4).
+    Heartbeat {
+        /// The leader's commit index, capped at the last entry that the receiver has acknowledged. The receiver's later entries may come from a
+        /// deposed leader, and must not be committed.
+        commit: Index,
+        /// The number of this heartbeat round within the term. The answer repeats it, so that a late answer does not confirm a later read.
+        round: u64,
+        /// Whether the leader asks for a lease: the peer is to vote for no other node for a while (thesis 6.4.1). False during a leadership
+        /// transfer, because the peers shall vote for the successor.
+        asks_promise: bool,
+        /// The last entry that the peer has acknowledged in this term, or [`EntryId::ZERO`]. If the peer does not hold this entry, it has
+        /// lost it.
+        held: EntryId,
+        /// The keyed hash that the peer sent in its heartbeat responses of this term; 0 before the first response. With this hash, even a peer that
+        /// has lost data can verify that it once answered this leader.
+        seal: u64,
+        /// Set if the peer has reported lost entries: names the entry that the peer must hold before it counts in quorums again.
+        loss: Option<Loss>,
+    },
+    /// Peer to leader: the answer to a `Heartbeat`. It does not wait for a disk write, unless the peer is behind.
+    HeartbeatResponse {
+        /// The round number of the heartbeat that the peer answers. 0 if this response confirms no heartbeat, for example because the heartbeat had
+        /// an outdated term.
+        round: u64,
+        /// The peer's report on whether it could take over the leadership, including its priority and its disk speed.
+        standing: Standing,
+        /// The peer's wall clock in milliseconds since 1970; 0 if the peer does not know it.
+        wall_ms: u64,
+        /// The highest feature level that the peer's binary supports. All fields of the `Level` are 0 if the peer does not report a level.
+        features: Level,
+        /// For this many microseconds of its own clock, counted from the arrival of the heartbeat, the peer votes for no other node, not
+        /// even after a crash (thesis 6.4.1). 0 if the peer promises nothing.
+        promise_us: u64,
+        /// Normally 0. If the peer has lost acknowledged entries, it reports that with a random number here, which the leader repeats in its answers.
+        /// The peer persists its `behind` flag before it sends this report.
+        loss: u64,
+        /// A keyed hash of the term ([`seal`](crate::types::mac)). The leader returns it in heartbeats, as proof that the peer has answered in this term.
+        seal: u64,
+    },
+    /// Asks a peer for entries that are damaged on the sender's disk. The sender repeats the request periodically. The receiver answers regardless of
+    /// its current term, because an `EntryId` always names the same entry.
+    RepairRequest {
+        /// The ids of the lost entries, ascending; at most 256.
+        wanted: Vec<EntryId>,
+        /// `Some` if the sender has lost its snapshot. The value is the last entry that the sender has compacted. The sender needs a new snapshot
+        /// that covers this entry.
+        state_behind: Option<EntryId>,
+    },
+    /// Peer to damaged node: the answer to a `RepairRequest`, valid in every term. The receiver ignores entries that it does not need.
+    RepairResponse {
+        /// Those of the wanted entries that are intact at the sender, as many as fit into a message.
+        entries: Vec<Entry>,
+        /// Offers the sender's snapshot in place of requested entries that the sender cannot send. The value is the last entry that the snapshot
+        /// covers, or [`EntryId::ZERO`] if no snapshot is offered.
+        snapshot: EntryId,
+    },
+    /// Leader to its successor: "stand for election now" (thesis 3.10). The successor holds all entries of the leader.
+    TimeoutNow {
+        /// The leader's newest heartbeat round when it sent `TimeoutNow`. Voters are released from the lease promises of this and earlier rounds.
+        /// Promises for later rounds stay valid.
+        round: u64,
+    },
+}
+
+impl Message {
+    /// Whether this message must wait for a disk write, because it confirms the sender's vote, entries or `behind` flag.
+    pub(crate) fn needs_write(&self) -> bool {
+        match self {
+            Message::VoteRequest { .. }
+            | Message::VoteResponse { granted: true, .. }
+            | Message::AppendResponse { .. } => true,
+            Message::HeartbeatResponse { loss, .. } => *loss > 0,
+            Message::PreVoteRequest { .. }
+            | Message::PreVoteResponse { .. }
+            | Message::VoteResponse { granted: false, .. }
+            | Message::Donation { .. }
+            | Message::AppendRequest { .. }
+            | Message::SnapshotOffer { .. }
+            | Message::AppendRejected { .. }
+            | Message::Heartbeat { .. }
+            | Message::RepairRequest { .. }
+            | Message::RepairResponse { .. }
+            | Message::TimeoutNow { .. } => false,
+        }
+    }
+}
+
+/// Why a node stands for election.
+#[derive(Copy, Clone, PartialEq, Eq, Hash, Debug)]
+pub enum Ground {
+    /// The candidate has not heard from a leader for an election timeout. If a voter still hears from a leader, that voter refuses its vote and does
+    /// not adopt the candidate's term (thesis 4.2.3).
+    Silence,
+    /// An operator requested the election. Voters consider the request even if a leader is alive, unless a lease promise forbids it.
+    Operator,
+    /// The leader of the previous term requested the election, to transfer its leadership (thesis 3.10).
+    Leader {
+        /// The old leader's heartbeat round at the transfer. Voters are released from the lease promises of this and earlier rounds.
+        round: u64,
+    },
+}
+
+#[cfg(test)]
+mod tests {
+    use super::{Envelope, Message};
+    use crate::types::{Index, NodeId, Term};
+
+    fn acknowledgement(to: u64, term: u64, matched: u64) -> Envelope {
+        let message = Message::AppendResponse { matched: Index(matched) };
+        Envelope { from: NodeId::new(1), to: NodeId::new(to), term: Term(term), message }
+    }
+
+    /// After a merge across terms, a node would acknowledge entries of a new leader to a deposed leader.
+    #[test]
+    fn only_acknowledgements_to_one_leader_in_one_term_are_merged() {
+        let mut kept = acknowledgement(2, 5, 10);
+        assert!(kept.merge(&acknowledgement(2, 5, 20)) && kept.merge(&acknowledgement(2, 5, 15)));
+        let mut other = Envelope { message: Message::PreVoteResponse { granted: true }, ..kept.clone() };
+        assert!(!other.merge(&kept));
+        for next in [acknowledgement(3, 5, 30), acknowledgement(2, 6, 30), other] {
+            assert!(!kept.merge(&next), "{next:?}");
+        }
+        assert_eq!(kept, acknowledgement(2, 5, 20));
+    }
+}

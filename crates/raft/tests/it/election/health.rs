@@ -1,0 +1,300 @@
+//! Tests of which node should lead (thesis 6.2 and 3.10). A leader hands over if it is reachable but serves badly, or if another voter has a higher
+//! priority. The old leader does not take the leadership back at once.
+
+use quorate_raft::entry::{Entry, HardState, Membership};
+use quorate_raft::membership::Change;
+use quorate_raft::message::{Envelope, Message};
+use quorate_raft::ready::{Fact, Input};
+use quorate_raft::status::Role;
+use quorate_raft::types::{Index, Term};
+
+use crate::support::cluster::{Cluster, id, small_config};
+
+/// Node 1 leads a cluster of three, and all logs are equal. The election timeout is 10 ticks.
+fn led_by_one() -> Cluster {
+    let mut cluster = Cluster::new(3);
+    cluster.elect(1);
+    cluster.tick(4);
+    cluster
+}
+
+fn of_priorities(priorities: [u8; 3]) -> Cluster {
+    let bootstrap = vec![Entry::bootstrap(Membership::of_voters((1..=3).map(id)))];
+    Cluster::of_logs((1..).zip(priorities).map(|(node, priority)| {
+        let config = quorate_raft::config::Config { priority, ..small_config(node) };
+        (config, HardState::default(), bootstrap.clone())
+    }))
+}
+
+/// Lets ticks pass under load. A write takes `write_ticks` on the disks in `slow`.
+fn load(cluster: &mut Cluster, ticks: u64, slow: &[u64], write_ticks: u64) {
+    cluster.slow_disks = slow.iter().map(|node| id(*node)).collect();
+    for tick in 0..ticks {
+        if let Some(leader) = cluster.leaders().first().copied() {
+            cluster.propose(leader, b"x");
+        }
+        cluster.settle();
+        cluster.tick(1);
+        if tick % write_ticks == write_ticks - 1 {
+            for node in slow {
+                cluster.persist(*node, usize::MAX);
+            }
+        }
+    }
+    slow.iter().for_each(|node| cluster.persist(*node, usize::MAX));
+    cluster.slow_disks.clear();
+    cluster.settle();
+}
+
+fn gave_way(cluster: &Cluster, number: u64) -> Vec<&'static str> {
+    let reason = |fact: &Fact| if let Fact::GivesWay { reason, .. } = fact { Some(*reason) } else { None };
+    cluster.node(number).facts.iter().filter_map(reason).collect()
+}
+
+fn stepped_down(cluster: &Cluster, number: u64) -> Vec<&'static str> {
+    let reason = |fact: &Fact| if let Fact::SteppedDown { reason, .. } = fact { Some(*reason) } else { None };
+    cluster.node(number).facts.iter().filter_map(reason).collect()
+}
+
+/// A leader transfers the leadership if its disk works but is far slower than the disks of the followers. Otherwise clients would wait for the slow
+/// disk, even for entries that are already committed. Known bug T82.
+#[test]
+fn s6_2_a_leader_whose_disk_is_slower_than_the_others_hands_over_and_does_not_come_back() {
+    let mut cluster = led_by_one();
+    load(&mut cluster, 60, &[1], 5);
+    let leaders = cluster.leaders();
+    assert!(leaders == [2] || leaders == [3], "another leads: {leaders:?}");
+    assert_eq!(gave_way(&cluster, 1), ["the own disk is slower than the others'"]);
+    assert_eq!(stepped_down(&cluster, 1), gave_way(&cluster, 1), "the reason is told once more at the end");
+    let term = cluster.raft(1).term();
+    load(&mut cluster, 300, &[1], 5);
+    assert_eq!((cluster.leaders(), cluster.raft(1).term()), (leaders, term), "and it stays so");
+}
+
+/// Regression test: a leader must not send a due heartbeat after it has stepped down in the same turn. Here the leader steps down at once because its
+/// removal is committed, its disk is slow, and a successor is up to date.
+#[test]
+fn s4_2_2_a_leader_that_is_removed_gives_way_and_beats_no_more() {
+    let mut cluster = led_by_one();
+    cluster.slow_disks = [id(1)].into();
+    for _ in 0..14 {
+        cluster.propose(1, b"x");
+        cluster.settle();
+        cluster.tick(1);
+    }
+    cluster.step(1, Input::Change { ticket: 5, change: Change::Remove { node: id(1) } });
+    while cluster.raft(1).membership().is_joint() || cluster.raft(1).membership().is_voter(id(1)) {
+        assert!(cluster.deliver_one(), "the change goes on as long as messages do");
+    }
+    let mut late = Vec::new();
+    loop {
+        let (of_three, rest): (Vec<_>, Vec<_>) =
+            cluster.sent().into_iter().partition(|envelope| envelope.from == id(3));
+        late.extend(of_three.into_iter().map(Input::Received));
+        if rest.is_empty() {
+            break;
+        }
+        rest.into_iter().for_each(|envelope| cluster.deliver(envelope));
+    }
+    let removal = cluster.raft(1).last().index;
+    assert!(removal > cluster.raft(1).commit_index(), "its removal is not committed");
+    late.push(Input::Tick { elapsed: 8, wall_ms: 0 });
+    cluster.turn(1, late);
+    assert_eq!(cluster.raft(1).commit_index(), removal);
+    assert_eq!(gave_way(&cluster, 1), ["the own disk is slower than the others'"]);
+    assert_eq!(cluster.raft(1).role(), Role::Follower);
+}
+
+/// If all disks are equally slow, the leader does not hand over: no other leader would be faster.
+#[test]
+fn s6_2_where_all_disks_are_slow_nobody_moves() {
+    let mut cluster = led_by_one();
+    load(&mut cluster, 400, &[1, 2, 3], 5);
+    assert_eq!((cluster.leaders(), cluster.raft(1).term()), (vec![1], Term(1)));
+    assert!(gave_way(&cluster, 1).is_empty());
+}
+
+/// A leader must keep the leadership if its disk is slow only for a short time. Known bug T93.
+#[test]
+fn s6_2_a_disk_that_is_slow_now_and_then_is_no_reason() {
+    let mut cluster = led_by_one();
+    for _ in 0..20 {
+        load(&mut cluster, 15, &[1], 15);
+        load(&mut cluster, 20, &[], 1);
+    }
+    assert_eq!((cluster.leaders(), cluster.raft(1).term()), (vec![1], Term(1)));
+}
+
+/// Lets ticks pass while the network loses all messages with entries for which `is_lost` returns true.
+fn lose_entries(cluster: &mut Cluster, ticks: u64, is_lost: impl Fn(&Envelope) -> bool) {
+    let has_entries =
+        |message: &Message| matches!(message, Message::AppendRequest { entries, .. } if !entries.is_empty());
+    for _ in 0..ticks {
+        for number in 1..=3 {
+            cluster.step(number, Input::Tick { elapsed: 1, wall_ms: 0 });
+        }
+        while !cluster.network.is_empty() {
+            cluster.network.retain(|sent| !has_entries(&sent.message) || !is_lost(sent));
+            cluster.deliver_one();
+        }
+    }
+}
+
+/// A leader that keeps committing does not step down, even if one follower receives no entries. The test proposes before each tick, so the leader
+/// always sees an uncommitted entry. The leader must not mistake this for stalled commits.
+#[test]
+fn s6_2_a_leader_that_commits_stays_although_one_follower_receives_no_entries() {
+    let mut cluster = led_by_one();
+    for _ in 0..100 {
+        cluster.propose(1, b"x");
+        lose_entries(&mut cluster, 1, |sent| sent.to == id(3));
+    }
+    assert_eq!(stepped_down(&cluster, 1), [""; 0]);
+}
+
+/// Entries from node 1 are lost, but heartbeats and probes arrive. A failure detector that relies on heartbeats alone would not notice. Known bug T90.
+#[test]
+fn s6_2_a_leader_whose_entries_do_not_arrive_steps_down_and_lets_others_stand() {
+    let mut cluster = led_by_one();
+    let lose = |cluster: &mut Cluster, ticks| lose_entries(cluster, ticks, |sent| sent.from == id(1));
+    cluster.propose(1, b"lost");
+    lose(&mut cluster, 39);
+    assert_eq!(cluster.leaders(), [1]);
+    lose(&mut cluster, 5);
+    assert_eq!(stepped_down(&cluster, 1), ["entries do not arrive although heartbeats do"]);
+    lose(&mut cluster, 60);
+    let leaders = cluster.leaders();
+    assert!(leaders == [2] || leaders == [3], "{leaders:?}");
+    cluster.propose(leaders[0], b"passes");
+    lose(&mut cluster, 4);
+    assert_eq!(cluster.raft(leaders[0]).commit_index(), cluster.raft(leaders[0]).last().index);
+    // Isolate the new leader. Node 1 must not take over. It stepped down because the network lost its entries, so it now waits longer than the other
+    // nodes before it campaigns.
+    cluster.cut(leaders[0]);
+    lose(&mut cluster, 24);
+    assert!(cluster.leaders().iter().all(|leader| *leader != 1), "{:?}", cluster.leaders());
+}
+
+/// The leader stays if entries are unacknowledged because the followers' disks hang: another leader would do no better.
+#[test]
+fn s6_2_a_leader_does_not_answer_for_the_disks_of_the_others() {
+    let mut cluster = led_by_one();
+    cluster.slow_disks = [id(2), id(3)].into();
+    cluster.propose(1, b"waits");
+    cluster.tick(200);
+    assert_eq!((cluster.leaders(), cluster.raft(1).term()), (vec![1], Term(1)));
+}
+
+/// The leadership moves once, to the node with the highest priority, when the cluster is stable.
+#[test]
+fn s3_10_the_leadership_moves_to_the_fit_voter_of_the_highest_priority() {
+    let mut cluster = of_priorities([10, 20, 30]);
+    cluster.elect(1);
+    cluster.tick(38);
+    assert_eq!(cluster.leaders(), [1], "a leader is not deposed before the cluster is at rest");
+    cluster.tick(4);
+    assert_eq!(cluster.leaders(), [3]);
+    assert_eq!(gave_way(&cluster, 1), ["a node of higher priority is fit to lead"]);
+    cluster.tick(200);
+    assert_eq!((cluster.leaders(), cluster.raft(1).term()), (vec![3], Term(2)));
+    // The preferred leader crashes, and the others continue without it. It leads again after its return.
+    cluster.crash(3);
+    cluster.tick(200);
+    assert_eq!(cluster.leaders(), [2]);
+    cluster.restart(3);
+    cluster.tick(60);
+    assert_eq!(cluster.leaders(), [3]);
+}
+
+/// A voter that lacks entries or has a slow disk does not take over the leadership, even if it has the highest priority.
+#[test]
+fn s3_10_priority_alone_makes_nobody_fit() {
+    let mut cluster = of_priorities([50, 50, 100]);
+    cluster.elect(1);
+    load(&mut cluster, 300, &[3], 8);
+    assert_eq!((cluster.leaders(), cluster.raft(1).term()), (vec![1], Term(1)));
+    cluster.tick(60);
+    assert_eq!(cluster.leaders(), [3], "its disk has rested");
+}
+
+/// The leadership does not move during a membership change, which the leader has to complete (thesis 4.3).
+#[test]
+fn s3_10_the_leadership_does_not_move_while_members_change() {
+    let mut cluster = of_priorities([50, 50, 100]);
+    cluster.elect(1);
+    cluster.tick(4);
+    cluster.slow_disks = [id(1), id(2), id(3)].into();
+    let change = quorate_raft::membership::Change::Remove { node: id(2) };
+    cluster.step(1, Input::Change { ticket: 1, change });
+    cluster.tick(100);
+    assert!(gave_way(&cluster, 1).is_empty(), "the change is not complete");
+    cluster.slow_disks.clear();
+    (1..=3).for_each(|node| cluster.persist(node, usize::MAX));
+    cluster.tick(60);
+    assert_eq!(cluster.leaders(), [3]);
+}
+
+/// A node with priority 0 does not become the leader as long as another node can be elected. Known bug T19 (NuRaft #436).
+#[test]
+fn s3_4_a_node_of_priority_zero_is_not_elected_while_another_can_be() {
+    let mut cluster = of_priorities([100, 0, 100]);
+    cluster.elect(1);
+    cluster.tick(4);
+    for round in 0..10 {
+        let leader = cluster.leaders()[0];
+        assert_ne!(leader, 2, "round {round}");
+        cluster.crash(leader);
+        cluster.tick(60);
+        assert_eq!(cluster.leaders(), [if leader == 1 { 3 } else { 1 }], "round {round}");
+        cluster.restart(leader);
+        cluster.tick(10);
+    }
+}
+
+/// A node of priority 0 may be the only one with all committed entries. Then it leads, because a priority must not cost availability. It
+/// hands over as soon as another node holds the same entries, without waiting for the cluster to be stable.
+#[test]
+fn s3_6_1_a_node_of_priority_zero_leads_when_nobody_else_can_and_hands_over_at_once() {
+    let mut cluster = of_priorities([100, 0, 100]);
+    cluster.elect(1);
+    cluster.tick(4);
+    cluster.cuts = [(id(1), id(3)), (id(3), id(1))].into();
+    cluster.propose(1, b"only 1 and 2 hold it");
+    cluster.settle();
+    cluster.crash(1);
+    cluster.tick(150);
+    assert_eq!(cluster.leaders(), [3]);
+    assert!(gave_way(&cluster, 2).contains(&"a node of higher priority is fit to lead"));
+    assert!(cluster.raft(3).commit_index() >= Index(3), "and nothing was lost");
+}
+
+/// A single voter leads even with priority 0, because no other node can.
+#[test]
+fn s3_4_the_only_voter_leads_whatever_its_priority() {
+    let bootstrap = vec![Entry::bootstrap(Membership::of_voters([id(1)]))];
+    let config = quorate_raft::config::Config { priority: 0, ..small_config(1) };
+    let mut cluster = Cluster::of_logs([(config, HardState::default(), bootstrap)]);
+    cluster.tick(40);
+    assert_eq!(cluster.leaders(), [1]);
+}
+
+/// If a leader's disk fails again and again, with healthy times in between, the node avoids the leadership for longer each time.
+#[test]
+fn s6_2_who_gives_way_again_soon_rests_longer() {
+    let mut cluster = of_priorities([100, 50, 50]);
+    cluster.elect(1);
+    cluster.tick(4);
+    let mut rests = Vec::new();
+    for _ in 0..4 {
+        load(&mut cluster, 60, &[1], 5);
+        assert_ne!(cluster.leaders(), [1]);
+        let mut ticks = 0;
+        while cluster.leaders() != [1] {
+            cluster.tick(1);
+            ticks += 1;
+            assert!(ticks < 2_000, "it comes back in the end");
+        }
+        rests.push(ticks);
+    }
+    assert!(rests.windows(2).all(|pair| pair[0] < pair[1]), "{rests:?}");
+}

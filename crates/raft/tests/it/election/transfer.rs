@@ -1,0 +1,187 @@
+//! Leadership transfers (thesis 3.10). Longer scenarios are in the golden scripts.
+
+use bytes::Bytes;
+use quorate_raft::membership::ClusterRefusal;
+use quorate_raft::message::Message;
+use quorate_raft::ready::{ClusterEnd, Input, Refusal};
+use quorate_raft::status::Role;
+use quorate_raft::types::Term;
+
+use crate::support::cluster::{Cluster, id};
+
+/// Requests a transfer from `from` to `to` with ticket 7.
+fn transfer(cluster: &mut Cluster, from: u64, to: Option<u64>) {
+    cluster.step(from, Input::Transfer { ticket: 7, to: to.map(id) });
+}
+
+/// A cluster of three. Node 1 leads, and all logs are equal.
+fn led_by_one() -> Cluster {
+    let mut cluster = Cluster::new(3);
+    cluster.elect(1);
+    cluster.tick(4);
+    cluster
+}
+
+/// A complete transfer: it takes less than an election timeout, and the old leader becomes a follower.
+#[test]
+fn s3_10_the_leadership_moves_at_once_to_a_node_that_has_caught_up() {
+    for to in [Some(3), None] {
+        let mut cluster = led_by_one();
+        transfer(&mut cluster, 1, to);
+        cluster.settle();
+        let leader = to.unwrap_or(2);
+        assert_eq!(cluster.leaders(), [leader], "without a name the lowest of equals is chosen");
+        assert_eq!(cluster.raft(leader).term(), Term(2));
+        assert_eq!(cluster.node(1).ended, [(7, ClusterEnd::HandedOver { from: Term(1) })]);
+        cluster.propose(leader, b"a");
+        cluster.settle();
+        cluster.tick(4);
+        assert_eq!(cluster.raft(1).commit_index(), cluster.raft(leader).last().index);
+    }
+}
+
+/// In a leadership transfer, the leader sends `TimeoutNow` only after the target node has all entries. Meanwhile the leader appends no new entries. A
+/// target with missing entries would lose the election and leave the cluster without a leader. Known bug T12.
+#[test]
+fn s3_10_the_successor_is_brought_up_to_date_before_it_is_told() {
+    let mut cluster = led_by_one();
+    cluster.cut(3);
+    cluster.propose(1, b"a");
+    cluster.settle();
+    transfer(&mut cluster, 1, Some(3));
+    let told = |cluster: &mut Cluster| {
+        let sent = cluster.sent();
+        let count = sent.iter().filter(|sent| matches!(sent.message, Message::TimeoutNow { .. })).count();
+        cluster.network.extend(sent);
+        count
+    };
+    assert_eq!(told(&mut cluster), 0);
+    cluster.propose(1, b"not now");
+    assert_eq!(cluster.node(1).refused, [(7, Refusal::HandingOver)]);
+    cluster.heal();
+    cluster.tick(6);
+    assert_eq!(cluster.leaders(), [3]);
+    assert_eq!(cluster.terms(3), cluster.terms(1));
+}
+
+/// If a leadership transfer does not finish within one election timeout, the leader aborts it and accepts proposals again (thesis 3.10).
+#[test]
+fn s3_10_a_transfer_that_comes_to_nothing_ends_after_an_election_timeout() {
+    let mut cluster = led_by_one();
+    cluster.cut(3);
+    transfer(&mut cluster, 1, Some(3));
+    cluster.tick(9);
+    cluster.propose(1, b"early");
+    assert_eq!(cluster.node(1).refused, [(5, Refusal::HandingOver)]);
+    cluster.tick(1);
+    assert_eq!(cluster.node(1).ended, [(7, ClusterEnd::Refused(ClusterRefusal::NotTakenOver { to: id(3) }))]);
+    cluster.propose(1, b"late");
+    cluster.settle();
+    assert_eq!(cluster.leaders(), [1]);
+    assert_eq!(cluster.raft(1).commit_index(), cluster.raft(1).last().index);
+}
+
+/// A request for an impossible leadership transfer is refused at once, and the refusal gives the reason. Known bug T12.
+#[test]
+fn s3_10_a_transfer_that_cannot_be_is_refused_with_the_reason() {
+    let refused = |cluster: &mut Cluster, from: u64, to: Option<u64>| {
+        transfer(cluster, from, to);
+        let (ticket, end) = cluster.nodes.get_mut(&id(from)).expect("it is there").ended.remove(0);
+        assert_eq!(ticket, 7);
+        match end {
+            ClusterEnd::Refused(refusal) => refusal,
+            ClusterEnd::Done { .. } | ClusterEnd::HandedOver { .. } | ClusterEnd::LeadershipLost => {
+                panic!("it was not refused: {end:?}")
+            }
+        }
+    };
+    let mut cluster = led_by_one();
+    let not_leader = ClusterRefusal::NotLeader { leader: Some(id(1)) };
+    assert_eq!(refused(&mut cluster, 2, Some(3)), not_leader);
+    assert_eq!(refused(&mut cluster, 1, Some(4)), ClusterRefusal::NotVoter(id(4)));
+    cluster.cut(3);
+    transfer(&mut cluster, 1, Some(3));
+    assert_eq!(refused(&mut cluster, 1, Some(2)), ClusterRefusal::TransferUnderWay { to: id(3) });
+    assert_eq!(refused(&mut cluster, 1, None), ClusterRefusal::TransferUnderWay { to: id(3) });
+    let mut alone = Cluster::new(1);
+    alone.elect(1);
+    assert_eq!(refused(&mut alone, 1, None), ClusterRefusal::NobodyElse);
+}
+
+/// The leader does not choose a successor that has been silent for an election timeout, because that node may be down.
+#[test]
+fn s3_10_a_successor_is_chosen_among_those_that_are_heard() {
+    let mut cluster = led_by_one();
+    cluster.cut(2);
+    cluster.tick(12);
+    transfer(&mut cluster, 1, None);
+    cluster.settle();
+    assert_eq!(cluster.leaders(), [3]);
+}
+
+/// The target of a leadership transfer is currently not allowed to vote, so it cannot take over. It reports this to the leader at once. Otherwise the
+/// leader would wait for a whole election timeout, and accept no proposals during that time.
+#[test]
+fn a_successor_that_may_not_vote_answers_the_leader() {
+    let mut cluster = led_by_one();
+    cluster.step(2, Input::OlderCopy);
+    let answers = cluster.ask(1, 2, 1, Message::TimeoutNow { round: 90 });
+    let says_so = |message: &Message| matches!(message, Message::HeartbeatResponse { standing, .. } if !standing.may_vote);
+    assert!(answers.iter().any(|answer| says_so(&answer.message)), "{answers:?}");
+}
+
+/// Only the leader of the term can ask a node to take over. Messages of other nodes and of older terms have no effect.
+#[test]
+fn s3_10_only_the_leader_that_is_followed_can_ask_for_an_election() {
+    let mut cluster = led_by_one();
+    assert_eq!(cluster.ask(3, 2, 1, Message::TimeoutNow { round: 1 }), []);
+    assert_eq!(cluster.ask(2, 1, 1, Message::TimeoutNow { round: 1 }), []);
+    assert_eq!(cluster.ask(1, 2, 0, Message::TimeoutNow { round: 1 }), []);
+    assert_eq!(cluster.leaders(), [1]);
+    assert_eq!(cluster.raft(2).role(), Role::Follower);
+    // A repeated `TimeoutNow` has no effect, because the first one has moved the node to another term.
+    cluster.step(1, Input::Transfer { ticket: 7, to: Some(id(2)) });
+    let word = cluster.sent().pop().expect("the successor is told");
+    cluster.deliver(word.clone());
+    cluster.settle();
+    assert_eq!(cluster.leaders(), [2]);
+    cluster.deliver(word);
+    cluster.settle();
+    assert_eq!((cluster.leaders(), cluster.raft(2).term()), (vec![2], Term(2)));
+}
+
+/// A lost TimeoutNow is repeated with the next heartbeat.
+#[test]
+fn s3_10_the_successor_is_told_again_when_the_word_was_lost() {
+    let mut cluster = led_by_one();
+    transfer(&mut cluster, 1, Some(2));
+    cluster.network.clear();
+    cluster.tick(2);
+    assert_eq!(cluster.leaders(), [2]);
+}
+
+/// The leader still answers reads during a transfer. This is safe: once the successor is elected, no quorum confirms a new read of the old leader.
+#[test]
+fn s3_10_reads_are_served_while_the_leadership_is_handed_over() {
+    let mut cluster = led_by_one();
+    cluster.cuts.insert((id(1), id(3)));
+    transfer(&mut cluster, 1, Some(3));
+    cluster.step(1, Input::ReadIndex { ticket: 9 });
+    cluster.settle();
+    assert_eq!(cluster.node(1).reads, [(9, cluster.raft(1).commit_index())]);
+}
+
+/// A leader that loses its quorum during a transfer ends the transfer and answers the request once.
+#[test]
+fn s3_10_a_transfer_ends_with_the_leadership() {
+    let mut cluster = led_by_one();
+    cluster.cut(1);
+    cluster.tick(5);
+    transfer(&mut cluster, 1, Some(3));
+    cluster.tick(6);
+    assert_eq!(cluster.raft(1).role(), Role::Follower);
+    assert_eq!(cluster.node(1).ended, [(7, ClusterEnd::HandedOver { from: Term(1) })]);
+    let ticket = 1;
+    cluster.step(1, Input::Propose { ticket, command: Bytes::from_static(b"x"), timestamp_ms: 0 });
+    assert_eq!(cluster.node(1).refused, [(1, Refusal::NotLeader { leader: None })]);
+}

@@ -1,0 +1,5 @@
+//! Replication under reordering, at its limits, and with wrong clocks.
+
+pub(crate) mod late_messages;
+pub(crate) mod limits;
+pub(crate) mod timestamps;

@@ -1,0 +1,152 @@
+//! Tests for messages that a hostile member may send. The receiver drops and reports each message. It does not panic, does not adopt a huge term that
+//! would block future elections, and commits nothing. Known bug Q07.
+
+use std::sync::Arc;
+
+use quorate_raft::entry::{Entry, Membership, Payload};
+use quorate_raft::message::{Ground, Message};
+use quorate_raft::ready::{Fact, Input};
+use quorate_raft::status::Role;
+use quorate_raft::types::{EntryId, Index, NodeId, Term};
+
+use crate::replication::late_messages::settled_leader;
+use crate::support::cluster::{Cluster, heartbeat, heartbeat_answer};
+use crate::thesis::basics::entry;
+
+/// Sends `message` from the hostile node 2 to the leader (node 1) and to a follower (node 3), and checks that both ignore it.
+fn refused(term: u64, message: &Message) {
+    for to in [1, 3] {
+        let mut cluster = settled_leader();
+        let before = cluster.raft(to).status().to_string();
+        let disk = cluster.node(to).disk.entries.clone();
+        let facts = cluster.node(to).facts.len();
+        let answers = cluster.ask(2, to, term, message.clone());
+        assert!(answers.is_empty(), "n{to} answers {answers:?} to {message:?}");
+        assert_eq!(cluster.raft(to).status().to_string(), before, "{message:?}");
+        assert_eq!(cluster.node(to).disk.entries, disk, "{message:?}");
+        let told = &cluster.node(to).facts[facts..];
+        assert!(matches!(told, [Fact::Ignored { .. }]), "n{to}, {message:?}: {told:?}");
+    }
+}
+
+fn appends(prev: EntryId, entries: Vec<Entry>) -> Message {
+    Message::AppendRequest { prev, entries, commit: Index(0) }
+}
+
+/// Regression test: a single message with a term of 2^62 made every later election impossible.
+#[test]
+fn a_term_that_no_elections_can_have_reached_is_refused() {
+    let last = EntryId::new(1, 10);
+    for term in [1 << 41, 1 << 61, 1 << 62] {
+        refused(term, &heartbeat(0, 1));
+        refused(term, &Message::VoteRequest { last, ground: Ground::Operator, two_voters: false });
+        refused(term, &Message::PreVoteRequest { last, two_voters: false });
+        refused(term, &Message::PreVoteResponse { granted: false });
+        refused(term, &Message::VoteResponse { granted: true, wall_ms: 0 });
+        refused(term, &Message::Donation { prev: last, entries: vec![entry(1, 11)] });
+        refused(term, &appends(last, vec![]));
+    }
+}
+
+/// A node refuses messages whose term exceeds a limit. The limit grows with the wall clock and depends on nothing else. So a node that was offline
+/// accepts any term that the others have accepted. And a hostile member cannot pass the limit by raising the term in many small steps.
+#[test]
+fn the_highest_term_rises_with_time_and_leaves_room_for_elections() {
+    let wall_ms = 1_790_000_000_000;
+    let heartbeat = heartbeat(0, 1);
+    let highest = (wall_ms / 1_000) << 29;
+    for (term, is_taken) in [(highest, true), (highest + 1, false), (1 << 62, false)] {
+        let mut cluster = settled_leader();
+        cluster.step(3, Input::Tick { elapsed: 1, wall_ms });
+        cluster.ask(2, 3, term, heartbeat.clone());
+        assert_eq!(cluster.raft(3).term() == Term(term), is_taken, "{term}");
+    }
+}
+
+/// Regression test: a message from a second leader of a term made the receiver panic with "a term has one leader".
+#[test]
+fn the_claim_to_lead_a_term_that_has_a_leader_is_refused() {
+    refused(
+        1,
+        &Message::Heartbeat {
+            commit: Index(10),
+            round: 1,
+            asks_promise: true,
+            held: EntryId::ZERO,
+            seal: 0,
+            loss: None,
+        },
+    );
+    refused(1, &appends(EntryId::new(1, 10), vec![]));
+    refused(1, &Message::SnapshotOffer { last: EntryId::new(1, 10) });
+}
+
+/// Regression test: an entry that conflicted with a committed entry made the receiver fail an assertion.
+#[test]
+fn a_log_that_contradicts_what_is_committed_is_refused() {
+    refused(2, &appends(EntryId::new(1, 4), vec![entry(2, 5)]));
+    refused(2, &appends(EntryId::new(2, 4), vec![]));
+    refused(2, &appends(EntryId::new(1, 9), vec![entry(2, 10), entry(2, 11)]));
+    refused(2, &Message::SnapshotOffer { last: EntryId::new(2, 5) });
+}
+
+/// Regression test: an entry with a lower timestamp than the previous entry stopped the state machine of every node.
+#[test]
+fn an_entry_that_is_older_than_the_one_before_it_is_refused() {
+    let mut cluster = settled_leader();
+    let at = |term, index, timestamp_ms| Entry { timestamp_ms, ..entry(term, index) };
+    cluster.ask(2, 3, 2, appends(EntryId::new(1, 10), vec![at(2, 11, 9_000), at(2, 12, 9_500)]));
+    assert_eq!(cluster.raft(3).last(), EntryId::new(2, 12));
+    for (prev, late) in [((2, 12), at(3, 13, 9_499)), ((2, 11), at(3, 12, 8_999))] {
+        cluster.ask(1, 3, 3, appends(EntryId::new(prev.0, prev.1), vec![late]));
+        assert!(matches!(cluster.node(3).facts.last(), Some(Fact::Ignored { .. })));
+        assert_eq!(cluster.raft(3).last(), EntryId::new(2, 12));
+    }
+    cluster.ask(1, 3, 3, appends(EntryId::new(2, 11), vec![at(3, 12, 9_000)]));
+    assert_eq!(cluster.raft(3).last(), EntryId::new(3, 12));
+}
+
+/// Regression test: a follower accepted a membership that changed the voters without joint consensus, which allows two disjoint quorums.
+#[test]
+fn a_membership_that_does_not_follow_from_the_one_before_is_refused() {
+    let other = |voters: &[u64]| {
+        let membership = Membership::of_voters(voters.iter().map(|voter| NodeId::new(*voter)));
+        Entry { payload: Payload::Membership(Arc::new(membership)), ..entry(2, 11) }
+    };
+    refused(2, &appends(EntryId::new(1, 10), vec![other(&[2])]));
+    refused(2, &appends(EntryId::new(1, 10), vec![other(&[1, 2, 3, 4])]));
+}
+
+/// The leader ignores responses that name entries or heartbeat rounds that it never sent.
+#[test]
+fn an_answer_that_claims_more_than_was_asked_is_refused() {
+    for message in [
+        Message::AppendResponse { matched: Index(11) },
+        Message::AppendResponse { matched: Index(1 << 62) },
+        heartbeat_answer(1 << 62, 0),
+    ] {
+        let mut cluster = settled_leader();
+        cluster.ask(2, 1, 1, message.clone());
+        assert!(matches!(cluster.node(1).facts.last(), Some(Fact::Ignored { .. })), "{message:?}");
+    }
+}
+
+/// A hostile node claims in a repair request that its lost snapshot covered uncommitted entries. The leader counts the claim only as one
+/// acknowledgement, and still needs a quorum to commit.
+#[test]
+fn a_forged_repair_request_commits_nothing() {
+    let logs: [&[u64]; 5] = [&[1, 2, 2]; 5];
+    let mut cluster = Cluster::of_terms(&logs);
+    let forged = Message::RepairRequest { wanted: vec![], state_behind: Some(EntryId::new(2, 4)) };
+    cluster.ask(2, 3, 2, forged.clone());
+    assert_eq!(cluster.raft(3).commit_index(), Index(0), "a follower counts nothing");
+    cluster.step(1, Input::Campaign);
+    while cluster.raft(1).role() != Role::Leader {
+        assert!(cluster.deliver_one());
+    }
+    cluster.ask(2, 1, 3, forged.clone());
+    cluster.ask(2, 1, 3, forged.clone());
+    assert_eq!(cluster.raft(1).commit_index(), Index(0), "two copies of five");
+    cluster.ask(4, 1, 3, forged);
+    assert_eq!(cluster.raft(1).commit_index(), Index(4), "three copies of five");
+}

@@ -1,0 +1,135 @@
+//! Compaction: removes the segments and the older snapshots that a newer snapshot makes unnecessary. Install: starts
+//! the log again after a snapshot from a peer.
+//!
+//! Safety depends on the order of the writes. The snapshot is durable before anything that it covers is removed. The
+//! file LOG names the new first segment before the old ones are removed; if a crash leaves some of them, the next
+//! start removes them. So there is a durable snapshot at every moment, and the log that LOG names begins at or before
+//! the end of the snapshot.
+
+use quorate_raft::entry::HardState;
+use quorate_raft::snapshot::SnapshotMeta;
+use quorate_raft::types::{EntryId, Index};
+
+use crate::disk::Disk;
+use crate::error::LogError;
+use crate::format::record::SECTOR;
+use crate::format::segment::{Position, SegmentMark, segment_name};
+use crate::log::Log;
+use crate::log::index::LogIndex;
+use crate::meta::manifest::Manifest;
+use crate::recovery::open::{Anew, LogOptions, begin_anew};
+use crate::recovery::snapshot_selection;
+use crate::snapshot;
+use crate::snapshot::file::file_name;
+use crate::snapshot::incoming;
+
+impl<D: Disk> Log<D> {
+    /// Removes the segments that hold only entries up to `through`, and all snapshots except the newest one and those
+    /// in `keep`. Returns the entry before the first one that the log still holds. Only whole segments are removed,
+    /// so this entry may be older than `through`.
+    ///
+    /// # Errors
+    /// [`LogError::Full`] if the disk has no space for the new file LOG: no segment was removed, and the caller may
+    /// retry. [`LogError::Io`]: every later call fails with [`LogError::Poisoned`].
+    ///
+    /// # Panics
+    /// If no snapshot covers `through`.
+    pub fn compact(&mut self, through: Index, keep: &[EntryId]) -> Result<EntryId, LogError> {
+        self.check_healthy()?;
+        self.begin_changes()?;
+        let compacted = self.compact_with(through, keep);
+        self.poisoned = matches!(&compacted, Err(error) if !matches!(error, LogError::Full { .. }));
+        compacted
+    }
+
+    fn compact_with(&mut self, through: Index, keep: &[EntryId]) -> Result<EntryId, LogError> {
+        let mut snapshots = snapshot::list(self.dir.disk())?;
+        let newest = snapshots.pop().map(|(last, _)| last);
+        assert!(
+            newest.is_some_and(|newest| newest.index >= through),
+            "the log is cut behind a snapshot only"
+        );
+        // Snapshots are removed first: on a full disk that makes space for the file LOG.
+        for (last, origin) in snapshots {
+            if Some(last) != newest && !keep.contains(&last) {
+                let name = file_name(last, origin);
+                let removed = self.dir.disk().remove(&name);
+                removed.map_err(|error| LogError::io("cannot remove", &name, error))?;
+            }
+        }
+        if let Some((place, base)) = self.first_to_keep(through) {
+            let first_segment = self.marks[place].segment;
+            let LogOptions { cluster, group, .. } = self.options;
+            Manifest { cluster, group, first_segment, base }.write(self.dir.disk())?;
+            for mark in self.marks.drain(..place) {
+                let name = segment_name(mark.segment);
+                let removed = self.dir.disk().remove(&name);
+                removed.map_err(|error| LogError::io("cannot remove", &name, error))?;
+            }
+            self.index.compact(base);
+        }
+        if let Some(newest) = newest {
+            snapshot_selection::remove_aside(self.dir.disk(), newest)?;
+        }
+        assert!(self.index.base().index <= self.index.last().index, "the log ends where it begins, or later");
+        Ok(self.index.base())
+    }
+
+    /// Finds the newest segment with which the log can begin after compaction. Returns its position in `marks`, and the new base:
+    /// the entry that was last in the log when the segment was created.
+    ///
+    /// Truncations make two checks necessary. The new base must still be in the log. And no segment that is kept may hold an
+    /// entry at or below the index of the new base.
+    fn first_to_keep(&self, through: Index) -> Option<(usize, EntryId)> {
+        let mut lowest = None;
+        for (place, mark) in self.marks.iter().enumerate().skip(1).rev() {
+            lowest = [lowest, mark.lowest].into_iter().flatten().min();
+            let base = mark.previous;
+            let stands = base.index >= self.index.base().index && self.index.term_at(base.index) == base.term;
+            if base.index <= through && stands && lowest.is_none_or(|lowest| lowest > base.index) {
+                return Some((place, base));
+            }
+        }
+        None
+    }
+
+    /// Installs a snapshot from a peer, and returns whether the log holds the snapshot's last entry. If so, the log keeps the
+    /// later entries, because this node has acknowledged them, and drops the earlier ones, damaged or not. If not, all entries
+    /// are removed, and an empty log with `hard_state` begins in a new segment.
+    ///
+    /// If the disk has no space for the new segment, the old log stays in use: it still has space for term and vote.
+    /// A repeated attempt, or the next start, completes the install.
+    pub(crate) fn install(&mut self, meta: &SnapshotMeta, hard_state: HardState) -> Result<bool, LogError> {
+        assert!(hard_state.term >= meta.last.term, "the term of a node is at least that of its last entry");
+        incoming::adopt(self.dir.disk(), meta)?;
+        let within = (self.index.base().index..=self.index.last().index).contains(&meta.last.index);
+        if within && self.index.term_at(meta.last.index) == meta.last.term {
+            self.index.compact(meta.last);
+            assert!(self.base() == meta.last, "the log goes on behind the snapshot");
+            return Ok(true);
+        }
+        let anew =
+            Anew { base: meta.last, segment: self.end.segment + 1, batch: self.next_batch, hard_state };
+        let begun = begin_anew(self.dir.disk(), &self.options, anew);
+        if matches!(begun, Err(LogError::Full { .. })) {
+            // Remove the new segment of the failed install. That is safe, because the file LOG does not refer to it yet.
+            let _ = self.dir.disk().remove(&segment_name(anew.segment));
+        }
+        let (file, len) = begun?;
+        for mark in self.marks.drain(..) {
+            let name = segment_name(mark.segment);
+            self.dir.disk().remove(&name).map_err(|error| LogError::io("cannot remove", &name, error))?;
+        }
+        self.file = file;
+        self.segment_len = len;
+        self.first_batch = anew.batch;
+        self.end = Position { segment: anew.segment, offset: SECTOR as u64 };
+        self.durable = self.end;
+        self.hard_state = hard_state;
+        self.index = LogIndex::new(anew.base);
+        self.marks.push_back(SegmentMark { segment: anew.segment, previous: anew.base, lowest: None });
+        self.written_bytes += SECTOR as u64;
+        assert!(self.last() == meta.last, "log and snapshot meet");
+        Ok(false)
+    }
+}

@@ -1,0 +1,209 @@
+//! The in-memory index of the log: the file position of an entry about every 16 KiB, and the first entry of each term.
+
+use std::collections::BTreeSet;
+
+use quorate_raft::types::{EntryId, Index, Term};
+
+use crate::format::segment::Position;
+
+/// An in-memory lookup table that finds the term and the file position of a log entry. It grows by 32 bytes for each truncation and for each 16 KiB
+/// of log (2 MiB per GiB).
+#[derive(Clone, Debug)]
+pub(crate) struct LogIndex {
+    /// Ranges of entries with their file positions. Invariant: consecutive from `base.index + 1` to `last.index`, none empty.
+    extents: Vec<Extent>,
+    /// The first entry of each term. Invariant: terms and indices rise strictly.
+    term_starts: Vec<EntryId>,
+    base: EntryId,
+    last: EntryId,
+    /// Whether the next appended entry must begin a new `Extent` (a contiguous range of entries in a file). True if truncated entries or damaged
+    /// bytes follow the last entry in the file.
+    broken: bool,
+    /// The entries whose ids are known and whose bytes are lost. Invariant: each is above `base` and at most `last`,
+    /// and has its own `Extent`, whose file position is unused.
+    damaged: BTreeSet<Index>,
+}
+
+/// Consecutive entries whose records follow each other in one segment, without the record of any other entry between
+/// them.
+#[derive(Copy, Clone, PartialEq, Eq, Debug)]
+pub(crate) struct Extent {
+    pub(crate) first: Index,
+    pub(crate) last: Index,
+    /// The segment and the offset of the first entry of this `Extent`.
+    pub(crate) place: Position,
+}
+
+impl LogIndex {
+    /// Creates an empty `LogIndex`. `base` is the entry just before the beginning of the log.
+    pub(crate) fn new(base: EntryId) -> LogIndex {
+        LogIndex {
+            extents: Vec::new(),
+            term_starts: Vec::new(),
+            base,
+            last: base,
+            broken: true,
+            damaged: BTreeSet::new(),
+        }
+    }
+
+    /// The last entry of the log; if the log is empty, the entry before its beginning (`base`).
+    pub(crate) fn last(&self) -> EntryId {
+        self.last
+    }
+
+    /// The entry before the first entry of the log.
+    pub(crate) fn base(&self) -> EntryId {
+        self.base
+    }
+
+    /// The first entry of each term.
+    pub(crate) fn term_starts(&self) -> &[EntryId] {
+        &self.term_starts
+    }
+
+    /// The reason why the entry `id` cannot be appended: its index is compacted, it would leave a gap, or its term is
+    /// lower than that of the previous entry. `None` if it can be appended.
+    pub(crate) fn refuses(&self, id: EntryId) -> Option<&'static str> {
+        if id.index <= self.base.index {
+            return Some("an entry at or below the base of the log");
+        }
+        if id.index > self.last.index.next() {
+            return Some("an entry that leaves a gap after the log");
+        }
+        (self.term_at(id.index.prev()) > id.term).then_some("an entry of a lower term than the one before")
+    }
+
+    /// Adds an entry whose record is at `place`. Entries with this index or a higher one are truncated.
+    ///
+    /// # Panics
+    /// If [`LogIndex::refuses`] gives a reason.
+    pub(crate) fn append(&mut self, id: EntryId, place: Position) {
+        assert!(self.refuses(id).is_none(), "the log is consecutive and its terms never fall");
+        if id.index <= self.last.index {
+            self.truncate(id.index);
+        }
+        match self.extents.last_mut() {
+            Some(extent)
+                if !self.broken
+                    && extent.place.segment == place.segment
+                    && place.offset - extent.place.offset < EXTENT_BYTES =>
+            {
+                extent.last = id.index;
+            }
+            Some(_) | None => self.extents.push(Extent { first: id.index, last: id.index, place }),
+        }
+        self.broken = false;
+        if self.term_starts.last().is_none_or(|start| start.term < id.term) {
+            self.term_starts.push(id);
+        }
+        self.last = id;
+        assert!(
+            self.extents.last().is_some_and(|extent| extent.last == id.index),
+            "the last extent ends with the last entry"
+        );
+    }
+
+    /// Adds an entry of which only the id is known. It counts as part of the log, but it cannot be read.
+    pub(crate) fn append_damaged(&mut self, id: EntryId, place: Position) {
+        self.broken = true;
+        self.append(id, place);
+        self.broken = true;
+        self.damaged.insert(id.index);
+    }
+
+    /// Notes that damaged bytes follow the last entry in the file. The next entry then gets its own file position, so that reads skip the damage.
+    pub(crate) fn interrupt(&mut self) {
+        self.broken = true;
+    }
+
+    /// Records that a new copy of the entry `id` is at `place`. If the entry was damaged, reads use the copy from now
+    /// on. Returns false if the log holds no such entry.
+    pub(crate) fn repair(&mut self, id: EntryId, place: Position) -> bool {
+        let stands =
+            id.index > self.base.index && id.index <= self.last.index && self.term_at(id.index) == id.term;
+        if stands && self.damaged.remove(&id.index) {
+            let at = self.extents.partition_point(|extent| extent.last < id.index);
+            let extent = &mut self.extents[at];
+            assert!(
+                extent.first == id.index && extent.last == id.index,
+                "a damaged entry has its own extent"
+            );
+            extent.place = place;
+        }
+        stands
+    }
+
+    /// The entries whose bytes are lost, in ascending order.
+    pub(crate) fn damaged(&self) -> impl DoubleEndedIterator<Item = EntryId> + '_ {
+        self.damaged.iter().map(|index| EntryId { term: self.term_at(*index), index: *index })
+    }
+
+    /// Returns the extents (contiguous ranges of entries in a file) that hold the entries `from..=through`. Stops after `max_len` extents, or before
+    /// the first damaged entry. The result is empty if the entry `from` is not in the log or is damaged.
+    pub(crate) fn extents(&self, from: Index, through: Index, max_len: usize) -> Vec<Extent> {
+        let hole = self.damaged.range(from..).next();
+        let through = hole.map_or(through, |hole| through.min(hole.prev()));
+        if from <= self.base.index || from > self.last.index || through < from {
+            return Vec::new();
+        }
+        let at = self.extents.partition_point(|extent| extent.last < from);
+        self.extents[at..]
+            .iter()
+            .take_while(|extent| extent.first <= through)
+            .take(max_len)
+            .copied()
+            .collect()
+    }
+
+    /// Removes all entries from `from` on.
+    fn truncate(&mut self, from: Index) {
+        assert!(from > self.base.index, "the base is never truncated");
+        while self.extents.last().is_some_and(|extent| extent.first >= from) {
+            self.extents.pop();
+        }
+        if let Some(extent) = self.extents.last_mut() {
+            extent.last = from.prev();
+        }
+        self.broken = true;
+        self.damaged.split_off(&from);
+        self.last = EntryId { term: self.term_at(from.prev()), index: from.prev() };
+        while self.term_starts.last().is_some_and(|start| start.index >= from) {
+            self.term_starts.pop();
+        }
+    }
+
+    /// Removes all entries up to and including `base`. An `Extent` (range of entries) is kept whole if it also holds entries after `base`.
+    pub(crate) fn compact(&mut self, base: EntryId) {
+        assert!(
+            base.index >= self.base.index && base.index <= self.last.index,
+            "only what is there is compacted"
+        );
+        assert!(self.term_at(base.index) == base.term, "what is compacted stands in the log");
+        self.extents.retain(|extent| extent.last > base.index);
+        let after = self.term_starts.partition_point(|start| start.index <= base.index.next());
+        let goes_on = base.index < self.last.index;
+        let term = self.term_at(base.index.next().min(self.last.index));
+        self.term_starts.drain(..after);
+        if goes_on {
+            self.term_starts.insert(0, EntryId { term, index: base.index.next() });
+        }
+        self.base = base;
+        self.damaged = self.damaged.split_off(&base.index.next());
+        let first = self.extents.first();
+        assert!(
+            first.is_none_or(|extent| extent.first <= base.index.next()),
+            "the extents leave no gap behind the base"
+        );
+    }
+
+    /// The term of an entry between the base and the last entry.
+    pub(crate) fn term_at(&self, index: Index) -> Term {
+        let after = self.term_starts.partition_point(|start| start.index <= index);
+        after.checked_sub(1).map_or(self.base.term, |at| self.term_starts[at].term)
+    }
+}
+
+/// The approximate distance in bytes between the file positions that `LogIndex` stores. To find an entry, a read scans at most this many bytes from a
+/// stored position.
+const EXTENT_BYTES: u64 = 16 << 10;

@@ -1,0 +1,473 @@
+//! The writer of the log: it writes and syncs one batch for each turn, starts new segments, and refuses all calls
+//! after a disk failure.
+
+pub(crate) mod compaction;
+pub(crate) mod index;
+pub(crate) mod preallocate;
+pub(crate) mod read;
+
+use std::collections::VecDeque;
+
+use quorate_raft::entry::{Entry, HardState};
+use quorate_raft::ready::{Durable, Write};
+use quorate_raft::snapshot::SnapshotMeta;
+use quorate_raft::stored::Stored;
+use quorate_raft::types::{EntryId, Index, WriteNumber};
+
+use crate::disk::Disk;
+use crate::error::LogError;
+use crate::format::batch::{Encoder, seal};
+use crate::format::record::{SECTOR, Seed};
+use crate::format::segment::{MAX_SEGMENT_BYTES, Position, SegmentHeader, SegmentMark, create, segment_name};
+use crate::log::index::LogIndex;
+use crate::log::preallocate::{NextFile, Spare};
+use crate::log::read::{MAX_EXTENTS, ReadPlan};
+use crate::meta::closed::{self, Closing};
+use crate::meta::data_dir::DataDir;
+use crate::recovery::open::{LogOptions, OpenedLog, open};
+
+/// The parts of a [`Write`] that go to the disk: everything except its messages.
+#[derive(Copy, Clone, Debug)]
+pub struct Content<'a> {
+    /// The number of the write. Numbers only rise.
+    pub number: WriteNumber,
+    /// Term and vote, if they changed.
+    pub hard_state: Option<HardState>,
+    /// A snapshot from a peer, already durable on this disk. The log installs the snapshot before it writes any entries of this write. If the log
+    /// holds the snapshot's last entry, the entries after that entry are kept. Otherwise the log drops all its entries and continues after the
+    /// snapshot.
+    pub install: Option<&'a SnapshotMeta>,
+    /// Intact copies of damaged entries, in ascending order. Each copy must have the id of the entry that it replaces. Later
+    /// reads return the copies; nothing is truncated.
+    pub repaired: &'a [Entry],
+    /// Entries to append. If the log already holds the index of the first one, it is truncated there.
+    pub entries: &'a [Entry],
+}
+
+impl<'a> From<&'a Write> for Content<'a> {
+    fn from(write: &'a Write) -> Content<'a> {
+        Content {
+            number: write.number,
+            hard_state: write.hard_state,
+            install: write.install.as_ref(),
+            repaired: &write.repaired,
+            entries: &write.entries,
+        }
+    }
+}
+
+/// The write-ahead log of one node.
+pub struct Log<D: Disk> {
+    /// Holds the lock of the data directory as long as the log is open.
+    pub(crate) dir: DataDir<D>,
+    pub(crate) options: LogOptions,
+    /// The last segment, the only one that is written to.
+    pub(crate) file: D::File,
+    pub(crate) segment_len: u64,
+    /// Where the next batch is written. Invariant: a sector boundary in the last segment, after all written batches.
+    pub(crate) end: Position,
+    /// Everything before this position is durable. Invariant: at most `end`, and in the same segment.
+    pub(crate) durable: Position,
+    pub(crate) next_batch: u64,
+    /// The number of the first batch in the last segment.
+    pub(crate) first_batch: u64,
+    /// The file of the next segment.
+    next_file: NextFile<D::File>,
+    encoder: Encoder,
+    pub(crate) index: LogIndex,
+    /// The segments in order; the last one is written to. Invariant: never empty.
+    pub(crate) marks: VecDeque<SegmentMark>,
+    pub(crate) hard_state: HardState,
+    /// The number of the last write that the log has completed. The write may not be synced yet.
+    written: WriteNumber,
+    /// The last entry that the newest installed snapshot covers. It prevents a second install of that snapshot when a write is
+    /// retried after the disk was full.
+    installed: Option<EntryId>,
+    /// Whether a snapshot install is incomplete: the snapshot has its final file name, but the disk had no space for the new log segment.
+    install_waits: bool,
+    /// Bytes written to the disk since the log was opened.
+    pub(crate) written_bytes: u64,
+    /// Whether a write or sync has failed. Once set, it stays set, because a later sync could succeed although data was lost.
+    pub(crate) poisoned: bool,
+    /// Whether anything was written since the log was opened.
+    changed: bool,
+    notes: Vec<String>,
+}
+
+impl<D: Disk> Log<D> {
+    /// Opens the log in `dir`, and recovers it after a crash. If there is no log yet, creates a new log that begins with `options.bootstrap`. The
+    /// returned state is durable.
+    ///
+    /// # Errors
+    /// - [`LogError::Corrupt`] if data is lost and the log cannot identify the lost entries. If `options.opens_damaged` is false, any damage to a
+    ///   segment or to the newest snapshot causes this error.
+    /// - [`LogError::OtherCluster`], [`LogError::NewerFormat`] or [`LogError::LevelTooNew`] if the files belong to another cluster or need a newer
+    ///   binary. Nothing on the disk was changed.
+    /// - [`LogError::Io`] if a disk operation fails.
+    ///
+    /// # Panics
+    /// If `options.segment_bytes` is not a multiple of 512 between 4,096 and 1 GiB.
+    pub fn open(dir: DataDir<D>, options: LogOptions) -> Result<(Log<D>, Stored), LogError>
+    where
+        D: Clone,
+    {
+        let (opened, stored) = open(dir.disk(), &options)?;
+        let OpenedLog { file, segment_len, end, next_batch, first_batch, index, marks, hard_state, notes } =
+            opened;
+        let encoder = Encoder::new(options.group, Seed::new(options.cluster, end.segment));
+        let written = WriteNumber(0);
+        let log = Log {
+            dir,
+            options,
+            file,
+            segment_len,
+            end,
+            durable: end,
+            next_batch,
+            first_batch,
+            next_file: NextFile::Missing,
+            encoder,
+            index,
+            marks,
+            hard_state,
+            written,
+            installed: None,
+            install_waits: false,
+            written_bytes: 0,
+            poisoned: false,
+            changed: false,
+            notes,
+        };
+        assert!(log.end.offset <= log.segment_len, "the log ends within its last segment");
+        Ok((log, stored))
+    }
+
+    /// Writes all items of `contents` to the log file, normally as one batch in one disk operation. They are durable only after [`Log::sync`].
+    ///
+    /// # Errors
+    /// [`LogError::Full`] if the disk has no space for an item. The items before it are written; see [`Log::written`]. That item and all later items
+    /// are not written.
+    ///
+    /// After any other error, every later call fails with [`LogError::Poisoned`].
+    ///
+    /// # Panics
+    /// - If the `number` of an item is not higher than that of the previous item.
+    /// - If the entries are not consecutive, or leave a gap after the end of the log.
+    /// - If an entry has a lower term than the entry before it.
+    /// - If the batch does not fit into a segment of 1 GiB.
+    pub fn write(&mut self, contents: &[Content<'_>]) -> Result<(), LogError> {
+        self.check_healthy()?;
+        let mut written = self.written;
+        for content in contents {
+            assert!(content.number > written, "the numbers of writes only ever rise");
+            written = content.number;
+        }
+        match self.write_parts(contents) {
+            // The disk has no space for all writes together, so retry them one by one. The first ones may still fit, for example
+            // a vote, for which each segment reserves space.
+            Err(LogError::Full { .. }) if contents.len() > 1 => {
+                let before = self.written;
+                let mut rest = contents.iter().filter(|content| content.number > before);
+                rest.try_for_each(|content| self.write_parts(&[*content]))
+            }
+            written => written,
+        }
+    }
+
+    /// The number of the last write that the log has completed. The write may not be synced yet.
+    pub fn written(&self) -> WriteNumber {
+        self.written
+    }
+
+    /// Performs the writes in `contents`, in order. If a write installs a snapshot, the earlier writes and the later writes go into separate batches.
+    fn write_parts(&mut self, contents: &[Content<'_>]) -> Result<(), LogError> {
+        let mut rest = contents;
+        while let Some(place) = rest.iter().position(|content| content.install.is_some()) {
+            self.write_contents(&rest[..place])?;
+            let content = rest[place];
+            let meta = content.install.expect("the place of an install was looked for");
+            let mut hard_state = content.hard_state;
+            if self.installed != Some(meta.last) {
+                self.begin_changes()?;
+                let installed = self.install(meta, content.hard_state.unwrap_or(self.hard_state));
+                self.install_waits = matches!(installed, Err(LogError::Full { .. }));
+                self.poisoned = installed.is_err() && !self.install_waits;
+                // If the snapshot replaced the whole log, `install` has already written the hard state into the header of the new segment. Do not
+                // write it again.
+                hard_state = hard_state.filter(|_| matches!(installed, Ok(true)));
+                installed?;
+                self.installed = Some(meta.last);
+            }
+            self.write_contents(&[Content { install: None, hard_state, ..content }])?;
+            rest = &rest[place + 1..];
+        }
+        self.write_contents(rest)
+    }
+
+    /// Writes the entries and the hard state of `contents` to the log. The caller handles snapshot installs.
+    fn write_contents(&mut self, contents: &[Content<'_>]) -> Result<(), LogError> {
+        let written = contents.last().map_or(self.written, |content| content.number);
+        if contents.iter().all(|content| content.hard_state.is_none() && !has_entries(content)) {
+            self.written = written;
+            return Ok(());
+        }
+        self.begin_changes()?;
+        self.encode(contents);
+        if !self.fits(contents) {
+            self.rotate()?;
+            self.encode(contents);
+            assert!(self.fits(contents), "a fresh segment has room for the batch that it was made for");
+        }
+        let mut offsets = self.encoder.entry_offsets().iter();
+        for content in contents {
+            self.hard_state = content.hard_state.unwrap_or(self.hard_state);
+            for entry in content.repaired {
+                let offset = *offsets.next().expect("the encoder notes one place for each entry");
+                let stands = self.index.repair(entry.id, Position { segment: self.end.segment, offset });
+                assert!(stands, "what is repaired stands in the log with exactly this id");
+            }
+            for (place, entry) in content.entries.iter().enumerate() {
+                if place > 0 {
+                    assert!(
+                        entry.id.index == self.index.last().index.next(),
+                        "the entries of a write are consecutive"
+                    );
+                }
+                let offset = *offsets.next().expect("the encoder notes one place for each entry");
+                self.index.append(entry.id, Position { segment: self.end.segment, offset });
+                self.marks.back_mut().expect("there is always a last segment").note(entry.id.index);
+            }
+        }
+        let bytes = self.encoder.bytes();
+        if let Err(error) = self.dir.disk().write_at(&self.file, bytes, self.end.offset) {
+            self.poisoned = true;
+            return Err(LogError::io("cannot write", &segment_name(self.end.segment), error));
+        }
+        self.end.offset += bytes.len() as u64;
+        self.written_bytes += bytes.len() as u64;
+        self.next_batch = self.encoder.next_number();
+        self.written = written;
+        Ok(())
+    }
+
+    /// Makes all writes so far durable. The result holds the number of the last durable write. Only the last segment needs a
+    /// sync, because each segment is synced before the log starts the next one.
+    ///
+    /// # Errors
+    /// After any error every later call fails with [`LogError::Poisoned`].
+    pub fn sync(&mut self) -> Result<Durable, LogError> {
+        self.check_healthy()?;
+        assert!(self.durable.segment == self.end.segment, "an earlier segment was synced before it was left");
+        if self.durable < self.end {
+            if let Err(error) = self.dir.disk().sync(&self.file) {
+                self.poisoned = true;
+                return Err(LogError::io("cannot sync", &segment_name(self.end.segment), error));
+            }
+            self.durable = self.end;
+        }
+        assert!(self.durable == self.end, "only what was synced is attested");
+        Ok(Durable::attest(self.written))
+    }
+
+    /// Tells the caller when to prepare a zeroed file for the next segment ([`Spare::prepare`]), and returns the size of that file. The log asks
+    /// once, when the current segment is half full, and only if batches are small. If no file is ready in time, the log allocates the file
+    /// itself.
+    pub fn wants_spare(&mut self) -> Option<u64> {
+        let batches = self.next_batch - self.first_batch;
+        let is_due = self.end.offset >= self.segment_len / 2
+            && self.end.offset / SMALL_BATCH_BYTES < batches
+            && matches!(self.next_file, NextFile::Missing);
+        is_due.then(|| {
+            self.next_file = NextFile::Asked;
+            self.options.segment_bytes
+        })
+    }
+
+    /// Hands the prepared file for the next segment to the log. `spare` is `None` if the disk had no space for the file.
+    ///
+    /// # Panics
+    /// If the log has not asked for it.
+    pub fn take_spare(&mut self, spare: Option<Spare<D::File>>) {
+        assert!(matches!(self.next_file, NextFile::Asked), "one file is prepared at a time");
+        self.next_file = spare.map_or(NextFile::Refused, NextFile::Ready);
+    }
+
+    /// Records durably where the log ends, at a clean shutdown. So the next start notices if the disk lost anything
+    /// since, even at the end of the log. A log that is dropped without this call is opened as after a crash.
+    ///
+    /// # Errors
+    /// Those of [`Log::sync`].
+    pub fn close(mut self) -> Result<(), LogError> {
+        self.sync()?;
+        if self.install_waits {
+            // Do not write the file CLOSED while a snapshot install is incomplete. The next start completes the install, and the
+            // recorded end of the log would then be wrong.
+            return Ok(());
+        }
+        let LogOptions { cluster, group, .. } = self.options;
+        let closing = Closing {
+            cluster,
+            group,
+            first_segment: self.marks.front().expect("there is always a last segment").segment,
+            end: self.end,
+            next_batch: self.next_batch,
+            last: self.index.last(),
+            hard_state: self.hard_state,
+        };
+        closing.write(self.dir.disk())
+    }
+
+    /// The non-fatal damage that was found when the log was opened, one line for each finding.
+    pub fn notes(&self) -> &[String] {
+        &self.notes
+    }
+
+    /// The entries whose ids are known and whose bytes are lost, in ascending order.
+    pub fn damaged(&self) -> Vec<EntryId> {
+        self.index.damaged().collect()
+    }
+
+    /// The entry before the first entry of the log.
+    pub fn base(&self) -> EntryId {
+        self.index.base()
+    }
+
+    /// The last entry, written but perhaps not yet durable.
+    pub fn last(&self) -> EntryId {
+        self.index.last()
+    }
+
+    /// Plans a read of the entries `from..=through`, up to about `max_bytes` bytes but at least one entry. `None` if `from` is
+    /// damaged or not in the log. Another thread may carry out the plan while this log continues to write.
+    pub fn plan(&self, from: Index, through: Index, max_bytes: usize) -> Option<ReadPlan> {
+        let extents = self.index.extents(from, through, MAX_EXTENTS);
+        if extents.is_empty() {
+            return None;
+        }
+        Some(ReadPlan { cluster: self.options.cluster, extents, from, through, max_bytes })
+    }
+
+    /// The number of bytes that this log has written since it was opened.
+    pub fn written_bytes(&self) -> u64 {
+        self.written_bytes
+    }
+
+    /// The disk that holds the log.
+    pub fn disk(&self) -> &D {
+        self.dir.disk()
+    }
+
+    /// Called before the first change since the log was opened: removes the file CLOSED, which describes the log as
+    /// it was. The removal is made durable even if the file is gone already, because an earlier start may have
+    /// removed it and crashed before the sync.
+    pub(crate) fn begin_changes(&mut self) -> Result<(), LogError> {
+        if !self.changed {
+            let removed = closed::remove(self.dir.disk());
+            self.poisoned = removed.is_err();
+            self.changed = removed.is_ok();
+            removed?;
+        }
+        Ok(())
+    }
+
+    pub(crate) fn check_healthy(&self) -> Result<(), LogError> {
+        if self.poisoned { Err(LogError::Poisoned) } else { Ok(()) }
+    }
+
+    fn encode(&mut self, contents: &[Content<'_>]) {
+        let seed = Seed::new(self.options.cluster, self.end.segment);
+        self.encoder.begin(seed, self.end.offset, self.durable, self.next_batch, self.hard_state);
+        for content in contents {
+            if let Some(hard_state) = content.hard_state {
+                self.encoder.hard_state(hard_state);
+            }
+            for entry in content.repaired {
+                self.encoder.repaired(entry);
+            }
+            for entry in content.entries {
+                self.encoder.entry(entry);
+            }
+        }
+        self.encoder.finish();
+    }
+
+    /// Whether the encoded batch fits into the segment. Entries leave space for hard state at the end of the segment,
+    /// so that the node can still vote when the disk has no space for another segment. Every batch leaves space for
+    /// the seal.
+    fn fits(&self, contents: &[Content<'_>]) -> bool {
+        let reserve =
+            if contents.iter().any(has_entries) { reserve_bytes(self.segment_len) } else { SECTOR as u64 };
+        self.end.offset + self.encoder.bytes().len() as u64 + reserve <= self.segment_len
+    }
+
+    /// Continues in a new segment that has space for the encoded batch. The order is: sync the old segment, create
+    /// the new one durably, write the seal of the old one durably, write to the new one. So a crash at any point
+    /// leaves a log without a gap, and a start notices if a segment has disappeared.
+    fn rotate(&mut self) -> Result<(), LogError> {
+        let _ = self.sync()?;
+        let needed = (SECTOR + self.encoder.bytes().len()) as u64;
+        let mut len = self.options.segment_bytes;
+        if needed + reserve_bytes(len) > len {
+            len = needed + reserve_bytes(u64::MAX);
+        }
+        assert!(len <= MAX_SEGMENT_BYTES as u64, "no segment is longer than recovery reads");
+        let header = SegmentHeader {
+            cluster: self.options.cluster,
+            group: self.options.group,
+            segment: self.end.segment + 1,
+            len,
+            previous_end: self.end.offset,
+            previous: self.index.last(),
+            batch: self.next_batch,
+            hard_state: self.hard_state,
+        };
+        let created = create(self.dir.disk(), &header, self.next_file.take(len));
+        self.poisoned = matches!(&created, Err(error) if !matches!(error, LogError::Full { .. }));
+        let file = created?;
+        if let Err(error) = self.seal(header.segment) {
+            self.poisoned = true;
+            return Err(LogError::io("cannot seal", &segment_name(self.end.segment), error));
+        }
+        // Counts two sectors: the header of the new segment, and the seal that ends the old segment.
+        self.written_bytes += 2 * SECTOR as u64;
+        self.marks.push_back(SegmentMark {
+            segment: header.segment,
+            previous: header.previous,
+            lowest: None,
+        });
+        self.file = file;
+        self.segment_len = len;
+        self.first_batch = header.batch;
+        self.end = Position { segment: header.segment, offset: SECTOR as u64 };
+        self.durable = self.end;
+        Ok(())
+    }
+
+    fn seal(&self, next_segment: u64) -> std::io::Result<()> {
+        assert!(self.end.offset + SECTOR as u64 <= self.segment_len, "room for the seal is kept free");
+        let seed = Seed::new(self.options.cluster, self.end.segment);
+        let sector = seal(seed, self.end.offset, self.options.group, next_segment);
+        self.dir.disk().write_at(&self.file, &sector, self.end.offset)?;
+        self.dir.disk().sync(&self.file)
+    }
+}
+
+/// Whether a write holds entries, new or repaired.
+fn has_entries(content: &Content<'_>) -> bool {
+    !content.entries.is_empty() || !content.repaired.is_empty()
+}
+
+/// The space that entries leave free at the end of a segment of this length, in bytes: one sector for the seal, and
+/// space for hard state.
+fn reserve_bytes(segment_len: u64) -> u64 {
+    let sector = SECTOR as u64;
+    // Up to an eighth of the segment is reserved for hard state (term and vote). One vote takes two sectors (1 KiB), so the reserve is sufficient in
+    // segments of 8 KiB or more.
+    sector + (segment_len / 8).min(HARD_STATE_RESERVE_BYTES) / sector * sector
+}
+
+/// The next segment is pre-zeroed only if the average batch is smaller than this many bytes. Pre-zeroing makes each
+/// sync about 150 µs shorter, and takes about 2 ms of processor time for each MiB.
+const SMALL_BATCH_BYTES: u64 = 48 << 10;
+/// The maximum space that a segment reserves for hard state, in bytes: enough for 64 votes. The reserve lets a node vote when its disk is full.
+const HARD_STATE_RESERVE_BYTES: u64 = 64 << 10;

@@ -1,0 +1,252 @@
+//! Reads entries back from the log, on another thread than the writer's: for a peer that needs entries older than the
+//! window in memory.
+
+use std::sync::Arc;
+
+use bytes::Bytes;
+use quorate_raft::entry::{Entry, Membership, Payload};
+use quorate_raft::types::{ClusterId, EntryId, Index};
+
+use crate::disk::Disk;
+use crate::error::LogError;
+use crate::format::record::{self, FoundRecord, Head, Record, RecordKind, SECTOR, Seed};
+use crate::format::segment::segment_name;
+use crate::log::index::Extent;
+
+/// The file positions of a range of entries. Another thread may read them while the log is written: stored bytes never
+/// change (even a truncation only appends records), and each read uses its own file offset.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct ReadPlan {
+    pub(crate) cluster: ClusterId,
+    /// The ranges of entries to read, with their file positions. Invariant: consecutive; the first range holds `from`.
+    pub(crate) extents: Vec<Extent>,
+    pub(crate) from: Index,
+    pub(crate) through: Index,
+    pub(crate) max_bytes: usize,
+}
+
+impl ReadPlan {
+    /// Reads and checks the entries of this `ReadPlan`. Returns as many entries as fit into its byte limit, but at least one.
+    ///
+    /// # Errors
+    /// [`LogError::Compacted`] if the entries were compacted after this `ReadPlan` was created. [`LogError::Corrupt`] if the disk no longer holds the
+    /// bytes that were written. [`LogError::Io`] if a disk operation fails.
+    pub fn read<D: Disk>(&self, disk: &D) -> Result<Vec<Entry>, LogError> {
+        let mut taken = Taken { entries: Vec::new(), bytes: 0 };
+        let mut segment: Option<Segment<'_, D>> = None;
+        for extent in &self.extents {
+            let here = match segment.take() {
+                Some(open) if open.number == extent.place.segment => open,
+                Some(_) | None => Segment::open(disk, self.cluster, extent.place.segment)?,
+            };
+            if !self.read_extent(segment.insert(here), extent, &mut taken)? {
+                break;
+            }
+        }
+        Ok(taken.entries)
+    }
+
+    /// Reads one range of entries (`extent`) from `segment` into `taken`. Returns false if the size limit `self.max_bytes` is reached.
+    fn read_extent<D: Disk>(
+        &self,
+        segment: &mut Segment<'_, D>,
+        extent: &Extent,
+        taken: &mut Taken,
+    ) -> Result<bool, LogError> {
+        let last = extent.last.min(self.through);
+        let (mut offset, mut expected) = (extent.place.offset, extent.first);
+        while expected <= last {
+            let Some(found) = segment.record_at(offset)? else {
+                offset = (offset + 1).next_multiple_of(SECTOR as u64);
+                continue;
+            };
+            // A repair record is a new copy of a damaged entry, and always starts its own `Extent` (a range of entries in the file). A repair record
+            // in the middle of the range being read therefore belongs to another range. Skip it.
+            let skips = found.head.kind.is_repair() && offset != extent.place.offset;
+            let entry = entry_of(&found.head, segment.chunk.slice(found.body.clone()));
+            let entry = entry.map_err(|what| segment.corrupt(offset, what))?;
+            if let Some(entry) = entry.filter(|_| !skips) {
+                if entry.id.index != expected {
+                    return Err(segment.corrupt(
+                        offset,
+                        "the entry on the disk differs from the entry that was written here",
+                    ));
+                }
+                expected = expected.next();
+                if entry.id.index >= self.from && !taken.take(entry, self.max_bytes) {
+                    return Ok(false);
+                }
+            }
+            offset = segment.chunk_at + found.next as u64;
+        }
+        Ok(true)
+    }
+}
+
+/// An open segment with the chunk that was read last.
+struct Segment<'a, D: Disk> {
+    disk: &'a D,
+    number: u64,
+    seed: Seed,
+    file: D::File,
+    len: u64,
+    /// The offset of `chunk` in the file.
+    chunk_at: u64,
+    chunk: Bytes,
+    /// How many bytes the next read from the segment file requests.
+    chunk_bytes: usize,
+}
+
+impl<'a, D: Disk> Segment<'a, D> {
+    fn open(disk: &'a D, cluster: ClusterId, number: u64) -> Result<Segment<'a, D>, LogError> {
+        let failed = |error| LogError::io("cannot read", &segment_name(number), error);
+        let file = match disk.open(&segment_name(number)) {
+            Ok(file) => file,
+            Err(error) if error.kind() == std::io::ErrorKind::NotFound => {
+                return Err(LogError::Compacted { file: segment_name(number) });
+            }
+            Err(error) => return Err(failed(error)),
+        };
+        let len = disk.len(&file).map_err(failed)?;
+        let seed = Seed::new(cluster, number);
+        Ok(Segment {
+            disk,
+            number,
+            seed,
+            file,
+            len,
+            chunk_at: 0,
+            chunk: Bytes::new(),
+            chunk_bytes: MIN_CHUNK_BYTES,
+        })
+    }
+
+    /// Reads the record at the file offset `offset`; `None` if the rest of the sector is empty. Positions in the result refer to `self.chunk`.
+    fn record_at(&mut self, offset: u64) -> Result<Option<Record>, LogError> {
+        let mut at = offset.checked_sub(self.chunk_at).and_then(|at| usize::try_from(at).ok());
+        let mut needed = 0;
+        loop {
+            if let Some(at) = at.filter(|at| *at < self.chunk.len()) {
+                match record::look(&self.chunk, at, self.seed, self.chunk_at) {
+                    FoundRecord::Record(record) => return Ok(Some(record)),
+                    FoundRecord::Nothing if !offset.is_multiple_of(SECTOR as u64) => return Ok(None),
+                    // The buffer holds only a part of the record, so read more. That may take two reads: one for the length, one
+                    // for the whole record.
+                    FoundRecord::CutOff(more) if more > needed && offset + more as u64 <= self.len => {
+                        needed = more
+                    }
+                    FoundRecord::CutOff(_) | FoundRecord::Nothing => {
+                        return Err(self.corrupt(offset, "an entry that was here is gone"));
+                    }
+                    FoundRecord::Flawed(what) => return Err(self.corrupt(offset, what)),
+                }
+            } else if at == Some(0) {
+                return Err(self.corrupt(offset, "an entry that was here is gone"));
+            }
+            self.load(offset, needed)?;
+            at = Some(0);
+        }
+    }
+
+    /// Reads the next chunk from `offset` on: `needed` bytes at least, if the file is long enough.
+    fn load(&mut self, offset: u64, needed: usize) -> Result<(), LogError> {
+        let failed = |error| LogError::io("cannot read", &segment_name(self.number), error);
+        self.chunk =
+            read_chunk(self.disk, &self.file, offset, needed.max(self.chunk_bytes)).map_err(failed)?;
+        self.chunk_at = offset;
+        self.chunk_bytes = (self.chunk_bytes * 2).min(MAX_CHUNK_BYTES);
+        Ok(())
+    }
+
+    fn corrupt(&self, offset: u64, what: impl Into<String>) -> LogError {
+        LogError::corrupt(&segment_name(self.number), offset, what)
+    }
+}
+
+struct Taken {
+    entries: Vec<Entry>,
+    bytes: usize,
+}
+
+impl Taken {
+    /// Adds `entry` to the result of the read, or returns false if the result would exceed `max_bytes`. The first entry is always added.
+    fn take(&mut self, entry: Entry, max_bytes: usize) -> bool {
+        self.bytes += entry_bytes(&entry.payload);
+        if self.bytes > max_bytes && !self.entries.is_empty() {
+            return false;
+        }
+        self.entries.push(entry);
+        true
+    }
+}
+
+/// Decodes the entry in a record (an original or a repaired copy); `None` if the record holds no entry. The bytes of a command are not copied.
+pub(crate) fn entry_of(head: &Head, mut body: Bytes) -> Result<Option<Entry>, String> {
+    let payload = match head.kind {
+        RecordKind::Noop | RecordKind::RepairedNoop if body.is_empty() => Payload::Noop,
+        RecordKind::Noop | RecordKind::RepairedNoop => return Err("a no-op with a body".to_owned()),
+        RecordKind::Command | RecordKind::RepairedCommand => Payload::Command(body),
+        RecordKind::Membership | RecordKind::RepairedMembership => {
+            let membership =
+                Membership::decode(&mut body).map_err(|error| format!("a membership: {error}"))?;
+            if !body.is_empty() {
+                return Err("bytes are left over after a membership".to_owned());
+            }
+            Payload::Membership(Arc::new(membership))
+        }
+        RecordKind::Start | RecordKind::HardState | RecordKind::Footer | RecordKind::Seal => return Ok(None),
+    };
+    let (id, timestamp_ms, uptime_ms) =
+        (EntryId::new(head.term, head.index), head.timestamp_ms, head.uptime_ms);
+    Ok(Some(Entry { id, timestamp_ms, uptime_ms, payload }))
+}
+
+/// The size of an entry for the purpose of byte limits: its payload plus a fixed overhead.
+pub(crate) fn entry_bytes(payload: &Payload) -> usize {
+    ENTRY_OVERHEAD_BYTES
+        + match payload {
+            Payload::Noop => 0,
+            Payload::Command(command) => command.len(),
+            Payload::Membership(membership) => membership.encoded_len(),
+        }
+}
+
+/// Reads up to `wanted` bytes at `offset`; fewer only at the end of the file.
+pub(crate) fn read_chunk<D: Disk>(
+    disk: &D,
+    file: &D::File,
+    offset: u64,
+    wanted: usize,
+) -> std::io::Result<Bytes> {
+    let mut chunk = vec![0; wanted];
+    let filled = fill(disk, file, offset, &mut chunk)?;
+    chunk.truncate(filled);
+    Ok(Bytes::from(chunk))
+}
+
+/// Fills `buffer` from `offset` on. Returns the number of bytes read, which is smaller than the buffer only at the
+/// end of the file.
+pub(crate) fn fill<D: Disk>(
+    disk: &D,
+    file: &D::File,
+    offset: u64,
+    buffer: &mut [u8],
+) -> std::io::Result<usize> {
+    let mut filled = 0;
+    while filled < buffer.len() {
+        match disk.read_at(file, &mut buffer[filled..], offset + filled as u64)? {
+            0 => break,
+            got => filled += got,
+        }
+    }
+    Ok(filled)
+}
+
+/// The size of the first read from a segment, in bytes. It is small because most callers need only one entry.
+const MIN_CHUNK_BYTES: usize = 16 << 10;
+/// The largest read from a segment in bytes, unless a single record is larger.
+const MAX_CHUNK_BYTES: usize = 64 << 10;
+/// The largest number of extents (ranges of entries, about 16 KiB each) in a `ReadPlan`.
+pub(crate) const MAX_EXTENTS: usize = 1024;
+/// For size limits, the size of an entry is its payload plus this many bytes.
+pub(crate) const ENTRY_OVERHEAD_BYTES: usize = 64;

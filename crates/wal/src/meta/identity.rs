@@ -1,0 +1,508 @@
+//! The identity of a node: the file NODE names the owner of the data directory; the file PEERS holds the number of the
+//! node's starts and its known peers.
+//!
+//! Every data directory has a random incarnation, which it gets before it belongs to a cluster. Peers remember it, so that a directory that was replaced
+//! cannot come back. A node that starts from an older copy of its directory has forgotten some votes and entries. So every start has a number and a
+//! random value, which the peers remember too.
+
+use std::collections::BTreeMap;
+
+use bytes::{Buf, BufMut};
+use quorate_raft::bootstrap::ClusterRecord;
+use quorate_raft::entry::Membership;
+use quorate_raft::types::{ClusterId, MAX_NUMBER, NodeId, StartId};
+
+use crate::disk::Disk;
+use crate::error::LogError;
+use crate::format::segment::SEGMENT_DIR;
+use crate::format::small_file;
+use crate::meta::data_dir::DataDir;
+use crate::meta::manifest::MANIFEST_FILE;
+use crate::meta::tombstone::GivenUp;
+use crate::recovery::open::LogOptions;
+
+/// The expected owner of a data directory.
+#[derive(Copy, Clone, PartialEq, Eq, Debug)]
+pub struct Wanted {
+    /// The cluster to which the data directory must belong.
+    pub cluster: ClusterId,
+    /// The node to which the data directory must belong.
+    pub node: NodeId,
+}
+
+/// The durable identity of one node: cluster, node id, and the random incarnation of this data directory.
+#[derive(Debug)]
+pub struct Identity<D: Disk> {
+    disk: D,
+    wanted: Wanted,
+    record: ClusterRecord,
+    incarnation: u128,
+    met: Met,
+    /// New incarnations that this process has found at the addresses of known peers.
+    returned: BTreeMap<NodeId, u128>,
+}
+
+/// The content of the file NODE.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct NodeRecord {
+    /// The node that owns the directory.
+    pub node: NodeId,
+    /// The random id of the directory, which is also the node's secret key.
+    pub incarnation: u128,
+    /// The node's cluster; `None` until it is bootstrapped.
+    pub cluster: Option<ClusterRecord>,
+}
+
+impl NodeRecord {
+    /// Reads the file NODE; `None` if there is none. Takes no lock.
+    ///
+    /// # Errors
+    /// If the file is damaged or cannot be read.
+    pub fn read<D: Disk>(disk: &D) -> Result<Option<NodeRecord>, LogError> {
+        let Some(body) = small_file::read(disk, NODE_FILE, NODE_MAGIC)? else { return Ok(None) };
+        let mut body = body.as_slice();
+        if body.len() < OWNER_LEN + 16 || !(body.len() - OWNER_LEN).is_multiple_of(16) {
+            return Err(LogError::corrupt(NODE_FILE, 0, "the file has the wrong length for a node identity"));
+        }
+        let take_node = |body: &mut &[u8]| {
+            NodeId::checked(body.get_u64_le())
+                .ok_or_else(|| LogError::corrupt(NODE_FILE, 0, "the node id is out of range"))
+        };
+        let mut cluster = ClusterRecord::joined(ClusterId::NIL);
+        body.copy_to_slice(&mut cluster.id.0);
+        let (node, incarnation) = (take_node(&mut body)?, body.get_u128_le());
+        while !body.is_empty() {
+            cluster.founders.insert(take_node(&mut body)?, body.get_u64_le());
+        }
+        Ok(Some(NodeRecord { node, incarnation, cluster: (cluster.id != ClusterId::NIL).then_some(cluster) }))
+    }
+
+    /// Reads the file NODE. If the directory is empty, first stores `fresh` (128 random bits) as the incarnation of `node`, without a cluster.
+    ///
+    /// # Errors
+    /// [`LogError::Corrupt`] if the directory holds data but no identity. [`LogError::Full`], [`LogError::Io`].
+    pub fn open_or_create<D: Disk>(
+        dir: &DataDir<D>,
+        node: NodeId,
+        fresh: u128,
+    ) -> Result<NodeRecord, LogError> {
+        let found = NodeRecord::read(dir.disk())?;
+        if found.as_ref().is_none_or(|found| found.cluster.is_none()) {
+            refuse_without_node(dir.disk())?;
+        }
+        if let Some(found) = found.filter(|found| found.cluster.is_some() || found.node == node) {
+            // The previous process may have died between the rename and the sync of the directory; `DataDir::open` has synced it since.
+            return Ok(found);
+        }
+        let record = NodeRecord { node, incarnation: fresh, cluster: None };
+        record.write(dir.disk())?;
+        Ok(record)
+    }
+
+    /// Durably makes this node a member of `cluster`.
+    ///
+    /// # Errors
+    /// [`LogError::Full`], [`LogError::Io`].
+    ///
+    /// # Panics
+    /// If the node has a cluster already.
+    pub fn bootstrap<D: Disk>(&self, dir: &DataDir<D>, cluster: &ClusterRecord) -> Result<(), LogError> {
+        assert!(self.cluster.is_none(), "a directory belongs to one cluster for ever");
+        name_store(dir.disk(), self.node, cluster, self.incarnation)
+    }
+
+    fn write<D: Disk>(&self, disk: &D) -> Result<(), LogError> {
+        let cluster = self.cluster.as_ref().map_or(ClusterId::NIL, |cluster| cluster.id);
+        let mut body = owner(Wanted { cluster, node: self.node });
+        body.put_u128_le(self.incarnation);
+        for (node, incarnation) in self.cluster.iter().flat_map(|cluster| &cluster.founders) {
+            body.put_u64_le(node.get());
+            body.put_u64_le(*incarnation);
+        }
+        small_file::replace(disk, NODE_FILE, NODE_MAGIC, &body)
+    }
+}
+
+/// What a peer says about itself in a handshake.
+#[derive(Copy, Clone, PartialEq, Eq, Debug)]
+pub struct PeerClaim {
+    /// The incarnation of the peer's data directory.
+    pub incarnation: u128,
+    /// The peer's current start.
+    pub start: StartId,
+    /// Whether the peer neither votes nor counts, because it has lost data.
+    pub behind: bool,
+}
+
+/// The content of the file `PEERS`: the id of this node's current run, and the identities of its known peers.
+#[derive(Clone, PartialEq, Eq, Debug)]
+struct Met {
+    /// The id of this node's current start (one run of the process): a number and a random value.
+    start: StartId,
+    /// Whether a peer may have seen this node's current start number. A restart increases the number only if this flag is set.
+    ///
+    /// Peers recognise an old copy of the data directory by its low start number. If every restart increased the number, repeated restarts of an old
+    /// copy would hide its age.
+    shown: bool,
+    /// The incarnation and the newest start of each known peer.
+    peers: BTreeMap<NodeId, (u128, StartId)>,
+    /// Incarnations of peers that a later incarnation has replaced, oldest first.
+    retired: Vec<(NodeId, (u128, StartId))>,
+}
+
+impl<D: Disk + Clone> Identity<D> {
+    /// Reads the identity in the directory, or creates one with the incarnation `fresh` (128 random bits). Also returns
+    /// whether it was created. The number of this start is durable before any peer sees it.
+    ///
+    /// # Errors
+    /// [`LogError::OtherCluster`] and [`LogError::OtherNode`] if the directory has another owner; [`LogError::GivenUp`]; [`LogError::Diverged`];
+    /// [`LogError::Corrupt`] if one of the two files is damaged.
+    pub fn open_or_create(
+        dir: &DataDir<D>,
+        wanted: Wanted,
+        fresh: u128,
+    ) -> Result<(Identity<D>, bool), LogError> {
+        let disk = dir.disk().clone();
+        let (record, incarnation, created) = match NodeRecord::read(&disk)? {
+            Some(NodeRecord { node, incarnation, cluster: Some(record) }) => {
+                check_owner(NODE_FILE, Wanted { cluster: record.id, node }, wanted)?;
+                if let Some(GivenUp { cluster, .. }) = GivenUp::read(&disk)? {
+                    return Err(LogError::GivenUp { by: cluster });
+                }
+                if small_file::read(&disk, DIVERGED_FILE, DIVERGED_MAGIC)?.is_some() {
+                    return Err(LogError::Diverged);
+                }
+                (record, incarnation, false)
+            }
+            Some(_) | None => {
+                refuse_without_node(&disk)?;
+                let record = ClusterRecord::joined(wanted.cluster);
+                name_store(&disk, wanted.node, &record, fresh)?;
+                (record, fresh, true)
+            }
+        };
+        let met = match small_file::read(&disk, PEERS_FILE, PEERS_MAGIC)? {
+            Some(body) => read_met(&body, wanted)?,
+            None => {
+                let what = "the file is missing: the known incarnations of the peers are lost";
+                return Err(LogError::corrupt(PEERS_FILE, 0, what));
+            }
+        };
+        assert!(!created || incarnation == fresh, "a new store has the incarnation that it was given");
+        let mut identity = Identity { disk, wanted, record, incarnation, met, returned: BTreeMap::new() };
+        if identity.met.shown {
+            match identity.start_above(identity.met.start.number, value_of(fresh)) {
+                // If the disk is too full to store a new `StartId`, the node reuses the previous one. Peers accept an unchanged `StartId`.
+                Ok(()) | Err(LogError::Full { .. }) => {}
+                Err(error) => return Err(error),
+            }
+        }
+        Ok((identity, created))
+    }
+
+    /// The cluster of this node.
+    pub fn cluster(&self) -> &ClusterRecord {
+        &self.record
+    }
+
+    /// The default options for this node's log. Only a founder's log begins with the initial members. Any other node may have had a log before,
+    /// so it starts as behind.
+    pub fn log_options(&self) -> LogOptions {
+        let is_founder = self.record.is_founder(self.wanted.node, self.incarnation);
+        let bootstrap = is_founder.then(|| Membership::of_voters(self.record.founders.keys().copied()));
+        LogOptions { behind: !is_founder, ..LogOptions::new(self.record.id, bootstrap) }
+    }
+
+    /// Durably marks the directory as holding a state that differs from the quorum's. No node starts on it any more.
+    ///
+    /// # Errors
+    /// [`LogError::Full`], [`LogError::Io`].
+    pub fn mark_diverged(&self) -> Result<(), LogError> {
+        small_file::replace(&self.disk, DIVERGED_FILE, DIVERGED_MAGIC, &[])
+    }
+
+    /// The id of this node's current start (one run of the process). The node sends it to its peers in the handshake.
+    pub fn start(&self) -> StartId {
+        self.met.start
+    }
+
+    /// Durably raises this node's start number above `known`, with `value` as the random part of the new `StartId`. Changes
+    /// nothing if the number is above `known` already.
+    ///
+    /// # Errors
+    /// [`LogError::Corrupt`] if `known` is the highest possible number. [`LogError::Full`], [`LogError::Io`].
+    pub fn start_above(&mut self, known: u64, value: u64) -> Result<(), LogError> {
+        if known < self.met.start.number {
+            return Ok(());
+        }
+        let number = known.saturating_add(1);
+        if number > MAX_NUMBER {
+            return Err(LogError::corrupt(
+                PEERS_FILE,
+                0,
+                "the start counter of this node has reached its maximum",
+            ));
+        }
+        let start = StartId::new(self.incarnation, number, value);
+        let met = Met { start, shown: false, ..self.met.clone() };
+        self.replace(met)
+    }
+
+    fn replace(&mut self, met: Met) -> Result<(), LogError> {
+        let body = met.body(self.wanted);
+        small_file::replace(&self.disk, PEERS_FILE, PEERS_MAGIC, &body)?;
+        self.met = met;
+        Ok(())
+    }
+
+    /// The random incarnation of this data directory.
+    pub fn incarnation(&self) -> u128 {
+        self.incarnation
+    }
+
+    /// The known incarnation of a peer.
+    pub fn known_incarnation(&self, node: NodeId) -> Option<u128> {
+        self.met.peers.get(&node).map(|(incarnation, _)| *incarnation)
+    }
+
+    /// Decides whether to accept a peer, which may have come back with a new data directory. `dialed` is true if this node opened the connection.
+    ///
+    /// A new incarnation is believed only after this node has found it at the peer's address. It replaces the known one only when it is no longer
+    /// behind: until then it has promised nothing, so the old directory may still come back.
+    ///
+    /// # Errors
+    /// [`LogError::RetiredIncarnation`] if a later incarnation has replaced this one. Otherwise as [`Identity::remember`].
+    pub fn admit(&mut self, node: NodeId, claim: PeerClaim, dialed: bool) -> Result<(), LogError> {
+        let PeerClaim { incarnation, start, behind } = claim;
+        let Some(known) = self.met.peers.get(&node).copied().filter(|known| known.0 != incarnation) else {
+            return self.remember(node, incarnation, start);
+        };
+        if self.met.retired.iter().any(|(peer, retired)| (*peer, retired.0) == (node, incarnation)) {
+            return Err(LogError::RetiredIncarnation { node });
+        }
+        if dialed {
+            self.returned.insert(node, incarnation);
+        } else if self.returned.get(&node) != Some(&incarnation) {
+            return Err(LogError::OtherIncarnation { node, known: known.0, shown: incarnation });
+        }
+        if behind {
+            return self.remember(node, known.0, known.1);
+        }
+        let mut met = Met { shown: true, ..self.met.clone() };
+        met.peers.insert(node, (incarnation, start));
+        met.retired.push((node, known));
+        met.retired.drain(..met.retired.len().saturating_sub(MAX_RETIRED_LEN));
+        self.update(met)
+    }
+
+    /// Stores news about a known peer. A full disk is no reason to refuse the peer, so then the news is kept only in memory.
+    fn update(&mut self, met: Met) -> Result<(), LogError> {
+        match self.replace(met.clone()) {
+            Err(LogError::Full { .. }) => self.met = met,
+            replaced => replaced?,
+        }
+        Ok(())
+    }
+
+    /// Durably records the incarnation and the `StartId` that a peer sent in a handshake. Also records that the peer now knows
+    /// this node's `StartId`. Writes the file PEERS only if something is new.
+    ///
+    /// # Errors
+    /// [`LogError::OtherIncarnation`] if the peer is known with another incarnation, and [`LogError::OlderStart`] if
+    /// a newer start is known: nothing changes. [`LogError::TooManyPeers`] if [`MAX_PEERS_LEN`] are known.
+    /// [`LogError::Full`], [`LogError::Io`].
+    pub fn remember(&mut self, node: NodeId, incarnation: u128, start: StartId) -> Result<(), LogError> {
+        let known = self.met.peers.get(&node).copied();
+        match known {
+            Some((known, _)) if known != incarnation => {
+                return Err(LogError::OtherIncarnation { node, known, shown: incarnation });
+            }
+            Some((_, known)) if !start.follows(known) => {
+                return Err(LogError::OlderStart { node, known, shown: start });
+            }
+            Some((_, known)) if known == start && self.met.shown => return Ok(()),
+            None if self.met.peers.len() >= MAX_PEERS_LEN => {
+                return Err(LogError::TooManyPeers { max: MAX_PEERS_LEN });
+            }
+            Some(_) | None => {}
+        }
+        let mut met = Met { shown: true, ..self.met.clone() };
+        met.peers.insert(node, (incarnation, start));
+        if known.is_some() {
+            self.update(met)?
+        } else {
+            self.replace(met)?
+        }
+        assert!(self.known_incarnation(node) == Some(incarnation), "what was remembered is known");
+        Ok(())
+    }
+}
+
+impl Met {
+    /// Encodes the body of the file PEERS.
+    fn body(&self, wanted: Wanted) -> Vec<u8> {
+        let mut body = owner(wanted);
+        body.put_u64_le(self.start.number);
+        body.put_u64_le(self.start.value);
+        body.put_u8(u8::from(self.shown));
+        // The last record of a node is its current incarnation.
+        let retired = self.retired.iter().map(|(node, known)| (node, known));
+        for (node, (incarnation, start)) in retired.chain(&self.peers) {
+            body.put_u64_le(node.get());
+            body.put_u128_le(*incarnation);
+            body.put_u64_le(start.number);
+            body.put_u64_le(start.value);
+        }
+        body
+    }
+}
+
+/// Derives the random part of a `StartId` from 128 random bits.
+#[expect(clippy::cast_possible_truncation, reason = "any 64 of the random bits make a value")]
+fn value_of(fresh: u128) -> u64 {
+    fresh as u64
+}
+
+/// Durably records the node and the cluster to which a new data directory belongs. Writes the file `PEERS` (with no peers yet) before the file `NODE`,
+/// so a crash cannot leave `NODE` without `PEERS`.
+pub(crate) fn name_store<D: Disk>(
+    disk: &D,
+    node: NodeId,
+    cluster: &ClusterRecord,
+    incarnation: u128,
+) -> Result<(), LogError> {
+    let start = StartId::new(incarnation, 1, value_of(incarnation));
+    let met = Met { start, shown: false, peers: BTreeMap::new(), retired: Vec::new() };
+    small_file::replace(disk, PEERS_FILE, PEERS_MAGIC, &met.body(Wanted { cluster: cluster.id, node }))?;
+    NodeRecord { node, incarnation, cluster: Some(cluster.clone()) }.write(disk)
+}
+
+/// The owner of a data directory, as the file NODE says; `None` if the directory belongs to no cluster. Takes no lock.
+///
+/// # Errors
+/// If the file is damaged or cannot be read.
+pub fn owner_of<D: Disk + Clone>(disk: &D) -> Result<Option<Wanted>, LogError> {
+    let found = NodeRecord::read(disk)?;
+    Ok(found.and_then(|found| Some(Wanted { cluster: found.cluster?.id, node: found.node })))
+}
+
+/// Refuses a directory that has a log or known peers but no file NODE. NODE is written before both, so the identity was
+/// lost. The peers would refuse this node if it created a new identity.
+fn refuse_without_node<D: Disk>(disk: &D) -> Result<(), LogError> {
+    let names = disk.list("").map_err(|error| LogError::io("cannot list", "the data directory", error))?;
+    let segments = disk.list(SEGMENT_DIR).map_err(|error| LogError::io("cannot list", SEGMENT_DIR, error))?;
+    let met = has_met_peers(disk)?;
+    let left = names.into_iter().find(|name| name == MANIFEST_FILE || (met && name == PEERS_FILE));
+    let left = left.or_else(|| segments.into_iter().next().map(|name| format!("{SEGMENT_DIR}/{name}")));
+    let Some(left) = left else { return Ok(()) };
+    let what = format!(
+        "the file is missing, but a log is here ({left}): restore the file, or empty the directory so that the node gets its data from the others"
+    );
+    Err(LogError::corrupt(NODE_FILE, 0, what))
+}
+
+/// Whether this node has known peers. A node connects to peers only after its log was opened. So a directory with peers
+/// and without a log belongs to a node that has lost its votes and entries, not to a new node.
+pub(crate) fn has_met_peers<D: Disk>(disk: &D) -> Result<bool, LogError> {
+    Ok(peers_body(disk)?.is_some_and(|peers| !peers.is_empty()))
+}
+
+/// Reads the encoded list of peers from the file `PEERS`; `None` if there is no such file. Does not check the cluster id and the node id in the file.
+pub(crate) fn peers_body<D: Disk>(disk: &D) -> Result<Option<Vec<u8>>, LogError> {
+    let Some(mut body) = small_file::read(disk, PEERS_FILE, PEERS_MAGIC)? else { return Ok(None) };
+    if body.len() < MET_HEAD_LEN {
+        return Err(LogError::corrupt(PEERS_FILE, 0, "the file is too short"));
+    }
+    Ok(Some(body.split_off(MET_HEAD_LEN)))
+}
+
+/// Fails if the file PEERS is an older copy: if it lacks a peer of `known`, or has a different incarnation or an older
+/// start for that peer.
+pub(crate) fn refuse_fewer_peers<D: Disk>(disk: &D, known: &[u8]) -> Result<(), LogError> {
+    let found = peers_body(disk)?.unwrap_or_default();
+    let store = |peer: &[u8]| peer.get(..STORE_LEN).map(<[u8]>::to_vec);
+    let starts =
+        |peer: &[u8]| peer.get(STORE_LEN..).filter(|rest| rest.len() >= 8).map(|mut rest| rest.get_u64_le());
+    let is_known = |peer: &[u8]| {
+        found.chunks(PEER_LEN).any(|other| store(other) == store(peer) && starts(other) >= starts(peer))
+    };
+    let missing = known.chunks(PEER_LEN).find(|peer| !is_known(peer));
+    if missing.is_some() {
+        let what = "the file lacks peers that were known when the node was stopped: it is an older copy";
+        return Err(LogError::corrupt(PEERS_FILE, 0, what));
+    }
+    Ok(())
+}
+
+/// Encodes the owner of the data directory: cluster id and node id. The bodies of the files NODE and PEERS begin with these bytes.
+fn owner(wanted: Wanted) -> Vec<u8> {
+    let mut body = wanted.cluster.0.to_vec();
+    body.put_u64_le(wanted.node.get());
+    body
+}
+
+/// Fails if `file` names another owner than `wanted`.
+fn check_owner(file: &str, found: Wanted, wanted: Wanted) -> Result<(), LogError> {
+    if found.cluster != wanted.cluster {
+        return Err(LogError::OtherCluster {
+            file: file.to_owned(),
+            found: found.cluster,
+            wanted: wanted.cluster,
+        });
+    }
+    if found.node != wanted.node {
+        return Err(LogError::OtherNode { found: found.node, wanted: wanted.node });
+    }
+    Ok(())
+}
+
+fn read_met(mut body: &[u8], wanted: Wanted) -> Result<Met, LogError> {
+    let unsound = || LogError::corrupt(PEERS_FILE, 0, "a number in the file is out of range");
+    if body.len() < MET_HEAD_LEN {
+        return Err(LogError::corrupt(PEERS_FILE, 0, "the file is too short"));
+    }
+    let mut cluster = ClusterId::NIL;
+    body.copy_to_slice(&mut cluster.0);
+    let node = NodeId::checked(body.get_u64_le()).ok_or_else(unsound)?;
+    check_owner(PEERS_FILE, Wanted { cluster, node }, wanted)?;
+    let start = take_start(&mut body).ok_or_else(unsound)?;
+    let shown = body.get_u8() != 0;
+    let (mut peers, mut retired) = (BTreeMap::new(), Vec::new());
+    for mut peer in body.chunks(PEER_LEN) {
+        if peer.len() < PEER_LEN || peers.len() > MAX_PEERS_LEN {
+            return Err(LogError::corrupt(
+                PEERS_FILE,
+                0,
+                "the file has the wrong length for a list of peers",
+            ));
+        }
+        let node = NodeId::checked(peer.get_u64_le()).ok_or_else(unsound)?;
+        let incarnation = peer.get_u128_le();
+        let earlier = peers.insert(node, (incarnation, take_start(&mut peer).ok_or_else(unsound)?));
+        retired.extend(earlier.map(|earlier| (node, earlier)));
+    }
+    Ok(Met { start, shown, peers, retired })
+}
+
+/// Decodes a `StartId`; `None` if its number is too high. The caller must ensure that `body` has at least 16 bytes.
+fn take_start(body: &mut &[u8]) -> Option<StartId> {
+    let start = StartId { number: body.get_u64_le(), value: body.get_u64_le() };
+    (start.number <= MAX_NUMBER).then_some(start)
+}
+
+/// How many peers a node can know during its whole life.
+pub const MAX_PEERS_LEN: usize = 4096;
+/// How many replaced incarnations of peers a node remembers.
+const MAX_RETIRED_LEN: usize = 256;
+const DIVERGED_FILE: &str = "DIVERGED";
+const DIVERGED_MAGIC: [u8; 8] = *b"QRTEDIV\n";
+pub(crate) const NODE_FILE: &str = "NODE";
+const NODE_MAGIC: [u8; 8] = *b"QRTENOD\n";
+pub(crate) const PEERS_FILE: &str = "PEERS";
+const PEERS_MAGIC: [u8; 8] = *b"QRTEPEE\n";
+const OWNER_LEN: usize = 24;
+/// The length of the fields before the first peer in the file PEERS: cluster id, node id, this node's `StartId`, and the flag `shown`.
+const MET_HEAD_LEN: usize = OWNER_LEN + 16 + 1;
+/// The length of a peer's id and incarnation.
+const STORE_LEN: usize = 24;
+pub(crate) const PEER_LEN: usize = STORE_LEN + 16;

@@ -1,0 +1,290 @@
+//! Reads a segment batch by batch, and checks whether each batch is intact. `docs/log-format.md` lists the kinds of damage.
+
+use quorate_raft::entry::HardState;
+use quorate_raft::types::{EntryId, GroupId};
+
+use crate::error::LogError;
+use crate::format::batch::{BATCH_HEAD_LEN, BatchHead, Footer, Run, zero_sectors};
+use crate::format::record::{self, FoundRecord, HEAD_LEN, Record, RecordKind, SECTOR, Seed, is_zero};
+
+/// A whole segment in memory.
+#[derive(Copy, Clone)]
+pub(crate) struct SegmentBytes<'a> {
+    /// The name of the segment file.
+    pub(crate) file: &'a str,
+    pub(crate) segment: u64,
+    pub(crate) group: GroupId,
+    pub(crate) seed: Seed,
+    pub(crate) bytes: &'a [u8],
+}
+
+/// The result of reading at an offset where a batch may begin.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub(crate) enum Scanned {
+    /// An intact batch.
+    Batch(Batch),
+    /// The seal that ends the segment, with the number of the next segment.
+    Seal(u64),
+    /// Neither an intact batch nor a seal (end marker of the segment) begins at the scanned offset.
+    BrokenBatch(BrokenBatch),
+}
+
+/// An intact batch, or the readable part of a damaged one (`recovery/salvage.rs`).
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub(crate) struct Batch {
+    pub(crate) head: BatchHead,
+    pub(crate) runs: Vec<Run>,
+    /// Term and vote at the end of the batch, from the footer. `None` if the footer is lost; such a batch is accepted only if all
+    /// its records are intact.
+    pub(crate) hard_state: Option<HardState>,
+    /// The records of the batch in order, without the start record, and with markers for damaged records.
+    pub(crate) items: Vec<Item>,
+    /// Where the next batch begins.
+    pub(crate) end: usize,
+    /// The offset and a description of each damaged place. Empty for an intact batch.
+    pub(crate) flaws: Vec<(usize, String)>,
+}
+
+/// The records of an intact batch, and the ids of its entries as ranges of one term each.
+pub(crate) type Walked = (Vec<Item>, Vec<Run>);
+
+/// One part of a batch that was read: a record, or a marker for damage.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub(crate) enum Item {
+    /// An intact record and its offset in the segment.
+    Record(usize, Record),
+    /// An entry whose record is damaged.
+    Lost(EntryId),
+    /// Damaged bytes in which no record was found.
+    Gap,
+}
+
+/// The reason why no intact batch could be read at an offset of a segment.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub(crate) struct BrokenBatch {
+    pub(crate) case: Case,
+    /// The offset in the segment at which the damage was found.
+    pub(crate) at: usize,
+    pub(crate) what: String,
+}
+
+/// The ways in which a batch can be invalid, as numbered in `docs/log-format.md`. A crash can cause the first three if
+/// the batch was not synced; it cannot cause the others.
+#[derive(Copy, Clone, PartialEq, Eq, Debug)]
+pub(crate) enum Case {
+    /// The first sector of the batch is all zeros. This is case T1 in `docs/log-format.md`.
+    NoStart,
+    /// The sector that should hold the footer of the batch is all zeros. This is case T2 in `docs/log-format.md`.
+    NoFooter,
+    /// The batch has more all-zero sectors between its start record and its footer than the footer declares. This is case T3 in `docs/log-format.md`.
+    RecordsLost,
+    /// The first sector of the batch contains data, but no valid start record. This is case D1 in `docs/log-format.md`, or R2 if a footer names the batch.
+    StartBroken,
+    /// The sector where the footer belongs contains data, but that data is not the footer of this batch. This is case D2 in `docs/log-format.md`, or
+    /// R3 if all records are intact.
+    FooterBroken,
+    /// The footer is intact and no sector is missing, but the records do not match the footer (case R1 in docs/log-format.md).
+    RecordsBroken,
+}
+
+impl Case {
+    /// Whether a crash before the sync can leave a batch in this state.
+    pub(crate) fn may_be_torn(self) -> bool {
+        match self {
+            Case::NoStart | Case::NoFooter | Case::RecordsLost => true,
+            Case::StartBroken | Case::FooterBroken | Case::RecordsBroken => false,
+        }
+    }
+}
+
+impl SegmentBytes<'_> {
+    /// An error for damage at this offset of the segment.
+    pub(crate) fn damage(&self, at: usize, what: impl Into<String>) -> LogError {
+        LogError::corrupt(self.file, at as u64, what)
+    }
+
+    /// Reads the batch or the seal (end marker of the segment) at the offset `at`, which is a sector boundary.
+    pub(crate) fn scan(&self, at: usize) -> Scanned {
+        let broken =
+            |case, at, what: &str| Scanned::BrokenBatch(BrokenBatch { case, at, what: what.to_owned() });
+        let Some(first) = self.sector(at) else { return broken(Case::NoStart, at, "the segment ends here") };
+        if is_zero(first) {
+            return broken(Case::NoStart, at, "nothing was written here");
+        }
+        let head = match record::look(first, 0, self.seed, at as u64) {
+            FoundRecord::Record(record) if record.head.kind == RecordKind::Seal => {
+                return self.scan_seal(at, &record);
+            }
+            FoundRecord::Record(record) => match self.start_of(first, &record) {
+                Some(head) => head,
+                None => return broken(Case::StartBroken, at, "expected the start record of a batch"),
+            },
+            FoundRecord::Flawed(what) => return broken(Case::StartBroken, at, what),
+            FoundRecord::Nothing | FoundRecord::CutOff(_) => {
+                return broken(Case::StartBroken, at, "no batch begins here, but the sector is not empty");
+            }
+        };
+        let footer_at = at + (head.records_len as usize).next_multiple_of(SECTOR);
+        let Some(sector) = self.sector(footer_at) else {
+            return broken(Case::StartBroken, at, "a batch that is longer than its segment");
+        };
+        if is_zero(sector) {
+            return broken(Case::NoFooter, footer_at, "the batch has no footer: it was never finished");
+        }
+        let Some(footer) = self.footer_at(footer_at) else {
+            return broken(Case::FooterBroken, footer_at, "the footer of the batch is damaged");
+        };
+        if footer.head != head || footer.start != at as u64 {
+            return broken(Case::FooterBroken, footer_at, "the footer belongs to another batch");
+        }
+        match self.records(at, footer_at, &footer) {
+            Ok(items) => Scanned::Batch(Batch {
+                head,
+                runs: footer.runs,
+                hard_state: Some(footer.hard_state),
+                items,
+                end: footer_at + SECTOR,
+                flaws: Vec::new(),
+            }),
+            Err(broken) => Scanned::BrokenBatch(broken),
+        }
+    }
+
+    /// Decodes a batch's start record or footer from the sector at offset `at`. Returns `None` if the sector holds neither, or is damaged.
+    ///
+    /// The checksum of a record includes the record's offset. This function verifies the checksum with the offset `as_if_at`, so the caller can
+    /// detect a sector that was written to the wrong place.
+    pub(crate) fn batch_head_at(&self, at: usize, as_if_at: usize) -> Option<(RecordKind, BatchHead)> {
+        let sector = self.sector(at)?;
+        let FoundRecord::Record(record) = record::look(sector, 0, self.seed, as_if_at as u64) else {
+            return None;
+        };
+        let head = match record.head.kind {
+            RecordKind::Start => self.start_of(sector, &record)?,
+            RecordKind::Footer => Footer::decode(&sector[record.body.clone()])?.head,
+            RecordKind::Noop
+            | RecordKind::Command
+            | RecordKind::Membership
+            | RecordKind::HardState
+            | RecordKind::Seal => return None,
+            RecordKind::RepairedNoop | RecordKind::RepairedCommand | RecordKind::RepairedMembership => {
+                return None;
+            }
+        };
+        Some((record.head.kind, head))
+    }
+
+    /// The sector at `at`; `None` after the end.
+    pub(crate) fn sector(&self, at: usize) -> Option<&[u8]> {
+        self.bytes.get(at..at.checked_add(SECTOR)?)
+    }
+
+    pub(crate) fn start_of(&self, sector: &[u8], record: &Record) -> Option<BatchHead> {
+        if record.head.kind != RecordKind::Start
+            || record.head.group != self.group
+            || record.body.len() != BATCH_HEAD_LEN
+        {
+            return None;
+        }
+        let head = BatchHead::take(&mut &sector[record.body.clone()])?;
+        (head.records_len as usize >= HEAD_LEN + BATCH_HEAD_LEN && head.records > 0).then_some(head)
+    }
+
+    pub(crate) fn footer_at(&self, at: usize) -> Option<Footer> {
+        let sector = self.sector(at)?;
+        let FoundRecord::Record(record) = record::look(sector, 0, self.seed, at as u64) else { return None };
+        if record.head.kind != RecordKind::Footer || record.head.group != self.group {
+            return None;
+        }
+        Footer::decode(&sector[record.body])
+    }
+
+    fn scan_seal(&self, at: usize, record: &Record) -> Scanned {
+        let body = self.bytes.get(at + record.body.start..at + record.body.start + 8);
+        match body.and_then(|body| <[u8; 8]>::try_from(body).ok()) {
+            Some(next) if record.head.group == self.group && record.next == SECTOR => {
+                Scanned::Seal(u64::from_le_bytes(next))
+            }
+            Some(_) | None => Scanned::BrokenBatch(BrokenBatch {
+                case: Case::StartBroken,
+                at,
+                what: "the seal is malformed".to_owned(),
+            }),
+        }
+    }
+
+    /// Reads the records between the start record and the footer of a batch. Fails unless they match the footer exactly.
+    fn records(&self, at: usize, footer_at: usize, footer: &Footer) -> Result<Vec<Item>, BrokenBatch> {
+        let broken = |place, what: &str| {
+            let lost = zero_sectors(&self.bytes[at..footer_at]) > footer.zero_sectors;
+            let case = if lost { Case::RecordsLost } else { Case::RecordsBroken };
+            BrokenBatch { case, at: place, what: what.to_owned() }
+        };
+        let records_end = at + footer.head.records_len as usize;
+        let (records, runs) =
+            self.walk(at, records_end, footer.head).map_err(|(place, what)| broken(place, what))?;
+        if runs != footer.runs {
+            return Err(broken(at, "the footer does not match the entries of the batch"));
+        }
+        if !is_zero(&self.bytes[records_end..footer_at]) {
+            return Err(broken(records_end, "the bytes between the records and the footer are not zero"));
+        }
+        Ok(records)
+    }
+
+    /// Parses the records of a batch. Returns all records except the start record, and the ids of the entries as ranges of one term each. Fails if a
+    /// record is missing or damaged.
+    pub(crate) fn walk(
+        &self,
+        at: usize,
+        records_end: usize,
+        head: BatchHead,
+    ) -> Result<Walked, (usize, &'static str)> {
+        let body = &self.bytes[..records_end];
+        // Each record takes at least `HEAD_LEN` bytes. That limits the allocation even if the record count is wrong.
+        let max_records = (head.records_len as usize / HEAD_LEN).min(head.records as usize);
+        let mut records: Vec<Item> = Vec::with_capacity(max_records);
+        let mut runs: Vec<Run> = Vec::new();
+        let mut place = at;
+        while place < records_end {
+            match record::look(body, place, self.seed, 0) {
+                FoundRecord::Record(record) => {
+                    let next = record.next;
+                    let kind = record.head.kind;
+                    if record.head.group != self.group {
+                        return Err((place, "a record of another group"));
+                    }
+                    if kind.is_entry() {
+                        count_run(&mut runs, EntryId::new(record.head.term, record.head.index));
+                    }
+                    if kind.is_entry() || kind.is_repair() || kind == RecordKind::HardState {
+                        records.push(Item::Record(place, record));
+                    } else if kind != RecordKind::Start || place != at {
+                        return Err((place, "a record that does not belong inside a batch"));
+                    }
+                    place = next;
+                }
+                FoundRecord::Nothing | FoundRecord::CutOff(_) => {
+                    return Err((place, "a record that the footer names is not here"));
+                }
+                FoundRecord::Flawed(what) => return Err((place, what)),
+            }
+        }
+        if records.len() + 1 != head.records as usize {
+            return Err((at, "the footer does not match the entries of the batch"));
+        }
+        Ok((records, runs))
+    }
+}
+
+/// Adds `id` to `runs`, the ranges of consecutive entries of one term: extends the last range if possible, else begins a new one.
+fn count_run(runs: &mut Vec<Run>, id: EntryId) {
+    match runs.last_mut() {
+        Some(run)
+            if run.first.term == id.term && run.first.index.0.checked_add(run.len) == Some(id.index.0) =>
+        {
+            run.len += 1
+        }
+        Some(_) | None => runs.push(Run { first: id, len: 1 }),
+    }
+}

@@ -1,0 +1,147 @@
+//! Decides what follows the last intact batch of the last segment: a torn tail after a crash, which is removed, or
+//! damage, which must not be removed because it may hold committed entries (Protocol-Aware Recovery, FAST 2018).
+
+use std::ops::Range;
+
+use bytes::{Buf, BufMut, Bytes};
+
+use crate::disk::Disk;
+use crate::error::LogError;
+use crate::format::batch::BatchHead;
+use crate::format::record::{RecordKind, SECTOR, is_zero};
+use crate::format::segment::Position;
+use crate::format::small_file;
+use crate::meta::closed::{CLOSED_FILE, Closing};
+use crate::recovery::scan::{BrokenBatch, Case, SegmentBytes};
+
+/// The part of the log that is known to have been durable.
+#[derive(Copy, Clone, PartialEq, Eq, Debug)]
+pub(crate) struct Proven {
+    /// All bytes of the log before this position are known to have been synced to disk.
+    pub(crate) through: Position,
+    /// The name of the file that records the durable position: CLOSED or DURABLE.
+    pub(crate) by: &'static str,
+}
+
+impl Proven {
+    /// No part of the log is known to have been durable.
+    pub(crate) const NOTHING: Proven =
+        Proven { through: Position { segment: 0, offset: 0 }, by: CLOSED_FILE };
+
+    /// Reads the durable position from the files CLOSED and DURABLE, and takes the later one. Both files may be missing.
+    pub(crate) fn read<D: Disk>(disk: &D, closed: Option<Closing>) -> Result<Proven, LogError> {
+        let closed =
+            closed.map_or(Proven::NOTHING, |closed| Proven { through: closed.end, ..Proven::NOTHING });
+        let Some(body) = small_file::read(disk, DURABLE_FILE, DURABLE_MAGIC)? else { return Ok(closed) };
+        let mut fields = &body[..];
+        if fields.len() != DURABLE_LEN {
+            return Err(LogError::corrupt(DURABLE_FILE, 0, "the file has the wrong length"));
+        }
+        let through = Position { segment: fields.get_u64_le(), offset: fields.get_u64_le() };
+        Ok(if through > closed.through { Proven { through, by: DURABLE_FILE } } else { closed })
+    }
+
+    /// Records in the file DURABLE that the log was durable up to `through`, the end of the last damaged batch. Without this record, a later recovery
+    /// could mistake that batch for an incomplete write and remove its entries.
+    ///
+    /// Call this before recovery changes the log, because changes can destroy the other evidence that the batch was durable. Recovery may remove a
+    /// later, incomplete batch, and the first write removes the file CLOSED.
+    pub(crate) fn keep<D: Disk>(self, disk: &D, through: Position) -> Result<(), LogError> {
+        if self.by == DURABLE_FILE && self.through >= through {
+            return Ok(());
+        }
+        let mut body = Vec::with_capacity(DURABLE_LEN);
+        body.put_u64_le(through.segment);
+        body.put_u64_le(through.offset);
+        small_file::replace(disk, DURABLE_FILE, DURABLE_MAGIC, &body)
+    }
+}
+
+const DURABLE_FILE: &str = "DURABLE";
+const DURABLE_MAGIC: [u8; 8] = *b"QRTEDUR\n";
+const DURABLE_LEN: usize = 16;
+
+/// Returns the sectors after the last batch that must be overwritten with zeros, in order, or an error if there is
+/// damage. `proven` is the part of the log that is known to have been durable.
+///
+/// A crash may lose any of the unsynced sectors. A lost sector reads as zeros, because segments are created empty and
+/// removed tails are overwritten with zeros. So the missing parts of a torn batch are empty sectors, and a sector
+/// that is neither empty nor correct is damage. If a later batch says that the sectors were durable, an empty sector
+/// is damage too.
+pub(crate) fn judge(
+    segment: &SegmentBytes<'_>,
+    end: usize,
+    broken: &BrokenBatch,
+    proven: Proven,
+) -> Result<Vec<Range<usize>>, LogError> {
+    assert!(end.is_multiple_of(SECTOR), "batches begin with sectors");
+    if !broken.case.may_be_torn() {
+        return Err(segment.damage(broken.at, broken.what.clone()));
+    }
+    let here = Position { segment: segment.segment, offset: end as u64 };
+    if proven.through > here {
+        return Err(
+            segment.damage(end, format!("{}, but {} says that this was durable", broken.what, proven.by))
+        );
+    }
+    let mut cut: Vec<Range<usize>> = Vec::new();
+    let mut at = end;
+    while let Some(sector) = segment.sector(at) {
+        if !is_zero(sector) {
+            if let Some((_, BatchHead { durable, number, .. })) = segment.batch_head_at(at, at)
+                && durable > here
+            {
+                let what =
+                    format!("{}, but batch {number} at byte {at} says that this was durable", broken.what);
+                return Err(segment.damage(end, what));
+            }
+            if stands_elsewhere(segment, at, end, broken) {
+                return Err(segment.damage(at, format!("this is the batch that belongs at byte {end}")));
+            }
+            match cut.last_mut() {
+                Some(range) if range.end == at => range.end = at + SECTOR,
+                Some(_) | None => cut.push(at..at + SECTOR),
+            }
+        }
+        at += SECTOR;
+    }
+    Ok(cut)
+}
+
+/// Whether the sector at offset `at` was written to the wrong place. A batch should begin at offset `end`. The function returns true if the sector
+/// holds the missing start record or the missing footer of that batch. See case D12 in `docs/log-format.md`.
+fn stands_elsewhere(segment: &SegmentBytes<'_>, at: usize, end: usize, broken: &BrokenBatch) -> bool {
+    let is = |wanted: RecordKind, place: usize| {
+        at != place && segment.batch_head_at(at, place).is_some_and(|(kind, _)| kind == wanted)
+    };
+    is(RecordKind::Start, end) || (broken.case == Case::NoFooter && is(RecordKind::Footer, broken.at))
+}
+
+/// A damaged batch and its bytes.
+pub(crate) struct Suspect {
+    pub(crate) file: String,
+    pub(crate) at: usize,
+    pub(crate) bytes: Bytes,
+}
+
+/// Returns an error if the disk wrote a batch to the wrong place (case D12 in `docs/log-format.md`).
+///
+/// The log seems to end at offset `end` of its last segment. But the batch that belongs at `end` may have overwritten an earlier batch. So this
+/// function searches the damaged batches (`suspects`) for the first record of the missing batch.
+pub(crate) fn refuse_misplaced(
+    segment: &SegmentBytes<'_>,
+    end: usize,
+    suspects: &[Suspect],
+) -> Result<(), LogError> {
+    for suspect in suspects {
+        let there = SegmentBytes { bytes: &suspect.bytes, ..*segment };
+        let mut sectors = (0..suspect.bytes.len()).step_by(SECTOR);
+        let is_start =
+            |at: &usize| there.batch_head_at(*at, end).is_some_and(|(kind, _)| kind == RecordKind::Start);
+        if let Some(at) = sectors.find(is_start) {
+            let what = format!("this is the batch that belongs at byte {end} of {}", segment.file);
+            return Err(LogError::corrupt(&suspect.file, (suspect.at + at) as u64, what));
+        }
+    }
+    Ok(())
+}

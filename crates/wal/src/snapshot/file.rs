@@ -1,0 +1,439 @@
+//! The file format of a snapshot. A header describes the snapshot. The data of the state machine follows, split into chunks of a fixed length, each
+//! with a checksum. Nodes send a snapshot to each other in these same chunks. The sender checks each chunk when it reads it, and the receiver checks
+//! it again.
+//!
+//! ```text
+//!  0                    header length (a multiple of 512)
+//!  ├────────────────────┼────────┬─────────┬───────┬────────┬─────────┬───────┬─ ─ ─
+//!  │ header … CRC-32C   │ length │ CRC-32C │ chunk │ length │ CRC-32C │ chunk │
+//!  └────────────────────┴────────┴─────────┴───────┴────────┴─────────┴───────┴─ ─ ─
+//!  header fields, with their sizes in bytes:
+//!    magic (8), version (4), group (4), cluster id (16), header length (4), chunk length (4),
+//!    length of the state machine's data (8), CRC-32C over the lengths and checksums of all chunks (4),
+//!    length of the metadata (4), metadata (a SnapshotMeta), zero padding, CRC-32C of the header (4)
+//! ```
+//!
+//! The checksum of a chunk also covers three values that are not stored in the chunk: the cluster id, the id of the snapshot's last entry, and the
+//! number of the chunk. So the check fails for a chunk of another snapshot, or for a chunk at a wrong offset.
+
+use bytes::{Buf, BufMut, Bytes, BytesMut};
+use quorate_raft::level::Level;
+use quorate_raft::snapshot::{LevelTooNew, SnapshotMeta, SnapshotName};
+use quorate_raft::types::{ClusterId, EntryId, GroupId};
+
+use crate::disk::Disk;
+use crate::error::LogError;
+use crate::format::segment::FORMAT_VERSION;
+use crate::log::read::read_chunk;
+
+/// The settings that all snapshots of a node share.
+#[derive(Copy, Clone, PartialEq, Eq, Debug)]
+pub struct SnapshotOptions {
+    /// The cluster to which the state belongs.
+    pub cluster: ClusterId,
+    /// The Raft group; always 0 today.
+    pub group: GroupId,
+    /// The length of a chunk in the snapshots that this node takes, in bytes: at least 1, at most
+    /// [`MAX_CHUNK_BYTES`]. A snapshot from a peer keeps its own length.
+    pub chunk_bytes: usize,
+    /// The highest feature level that this binary understands. A snapshot of a higher level is refused when its header
+    /// is read. A caller that does not use the state passes `Level::MAX`.
+    pub max_level: Level,
+}
+
+/// The origin of a snapshot.
+#[derive(Copy, Clone, PartialEq, Eq, PartialOrd, Ord, Debug)]
+pub(crate) enum Origin {
+    /// This node took the snapshot from its own state. So its log held all entries that the snapshot covers.
+    Taken,
+    /// The snapshot came from a peer. Until the snapshot is installed, the log may lack entries that the snapshot covers.
+    Received,
+}
+
+/// A header that was read and checked.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub(crate) struct Header {
+    pub(crate) meta: SnapshotMeta,
+    pub(crate) header_len: u32,
+    pub(crate) chunk_bytes: u32,
+    pub(crate) content_bytes: u64,
+    pub(crate) check: u32,
+}
+
+/// An open snapshot with a valid header. It stays readable when the file is removed.
+pub struct SnapshotFile<D: Disk> {
+    disk: D,
+    file: D::File,
+    name: String,
+    header: Header,
+    cluster: ClusterId,
+}
+
+impl<D: Disk + Clone> SnapshotFile<D> {
+    /// Opens the newest snapshot in the directory, if there is one.
+    ///
+    /// # Errors
+    /// [`LogError::Corrupt`], [`LogError::OtherCluster`] or [`LogError::NewerFormat`] if the header is not valid;
+    /// [`LogError::LevelTooNew`]; [`LogError::Io`].
+    pub fn newest(disk: &D, options: &SnapshotOptions) -> Result<Option<SnapshotFile<D>>, LogError> {
+        let Some((last, origin)) = list(disk)?.pop() else { return Ok(None) };
+        SnapshotFile::open_as(disk, options, last, origin).map(Some)
+    }
+
+    /// Opens the snapshot that ends with this entry; `None` if it was removed.
+    ///
+    /// # Errors
+    /// As [`SnapshotFile::newest`].
+    pub fn open(
+        disk: &D,
+        options: &SnapshotOptions,
+        last: EntryId,
+    ) -> Result<Option<SnapshotFile<D>>, LogError> {
+        let found = list(disk)?.into_iter().rev().find(|(id, _)| *id == last);
+        found.map(|(_, origin)| SnapshotFile::open_as(disk, options, last, origin)).transpose()
+    }
+
+    /// Opens a backup: a snapshot file outside of a data directory. It may belong to any cluster.
+    ///
+    /// # Errors
+    /// [`LogError::Corrupt`] if the file is no backup, is incomplete, or has a damaged header;
+    /// [`LogError::NewerFormat`], [`LogError::LevelTooNew`], [`LogError::Io`].
+    pub fn open_backup(disk: &D, name: &str, max_level: Level) -> Result<SnapshotFile<D>, LogError> {
+        let failed = |error| LogError::io("cannot read", name, error);
+        let file = disk.open(name).map_err(failed)?;
+        let len = disk.len(&file).map_err(failed)?;
+        let front = read_chunk(disk, &file, 0, HEADER_FIXED_BYTES).map_err(failed)?;
+        if front.is_empty() {
+            return Err(LogError::corrupt(name, 0, "the file is empty"));
+        }
+        if !front.starts_with(&MAGIC[..front.len().min(MAGIC.len())]) {
+            return Err(LogError::corrupt(
+                name,
+                0,
+                "this is not a backup, or its first bytes were overwritten",
+            ));
+        }
+        let mut cluster = ClusterId([0; 16]);
+        if let Some(id) = front.get(CLUSTER_AT..CLUSTER_AT + cluster.0.len()) {
+            cluster.0.copy_from_slice(id);
+        }
+        let options = SnapshotOptions { cluster, group: GroupId(0), chunk_bytes: 1, max_level };
+        let header = Header::read(disk, &file, name, &options)?;
+        let whole = header.file_bytes();
+        if len != whole {
+            let what =
+                format!("the file has {len} bytes, and the complete backup has {whole}: copy it again");
+            return Err(LogError::corrupt(name, len.min(whole), what));
+        }
+        Ok(SnapshotFile { disk: disk.clone(), file, name: name.to_owned(), header, cluster })
+    }
+
+    pub(crate) fn open_as(
+        disk: &D,
+        options: &SnapshotOptions,
+        last: EntryId,
+        origin: Origin,
+    ) -> Result<SnapshotFile<D>, LogError> {
+        let name = file_name(last, origin);
+        let failed = |error| LogError::io("cannot read", &name, error);
+        let file = disk.open(&name).map_err(failed)?;
+        let header = Header::read(disk, &file, &name, options)?;
+        let len = disk.len(&file).map_err(failed)?;
+        if header.meta.last != last || header.file_bytes() != len {
+            let what = format!(
+                "the snapshot has {len} bytes and ends with {}, which contradicts its header or its name",
+                header.meta.last
+            );
+            return Err(LogError::corrupt(&name, len, what));
+        }
+        Ok(SnapshotFile { disk: disk.clone(), file, name, header, cluster: options.cluster })
+    }
+
+    /// The metadata: what the snapshot covers.
+    pub fn meta(&self) -> &SnapshotMeta {
+        &self.header.meta
+    }
+
+    /// The cluster to which the state belongs.
+    pub fn cluster(&self) -> ClusterId {
+        self.cluster
+    }
+
+    /// The name that identifies the content of the snapshot: two snapshots with the same name have the same bytes.
+    pub fn name(&self) -> SnapshotName {
+        self.header.name()
+    }
+
+    /// The number of chunks in which the snapshot is stored and sent. The header counts as one chunk.
+    pub fn chunks(&self) -> u64 {
+        1 + self.header.chunks()
+    }
+
+    /// The bytes of chunk `number` as they are in the file: chunk 0 is the header, the others hold the state, each
+    /// with length and checksum. `None` after the last chunk.
+    ///
+    /// # Errors
+    /// [`LogError::Corrupt`] if the disk no longer holds the bytes that were written; [`LogError::Io`].
+    pub fn chunk(&self, number: u64) -> Result<Option<Bytes>, LogError> {
+        let Some((offset, len)) = self.header.place(number) else { return Ok(None) };
+        let bytes = read_chunk(&self.disk, &self.file, offset, len)
+            .map_err(|error| LogError::io("cannot read", &self.name, error))?;
+        if number > 0 && self.header.check_chunk(self.cluster, number, &bytes).is_none() {
+            let what = format!("the checksum of chunk {number} of the snapshot does not match");
+            return Err(LogError::corrupt(&self.name, offset, what));
+        }
+        Ok(Some(bytes))
+    }
+
+    /// Reads the whole snapshot and checks it.
+    ///
+    /// # Errors
+    /// [`LogError::Corrupt`], [`LogError::Io`].
+    pub fn check(&self) -> Result<(), LogError> {
+        let (mut number, mut check) = (1, 0);
+        while let Some(chunk) = self.chunk(number)? {
+            check = chain(check, &chunk);
+            number += 1;
+        }
+        self.check_chain(check)
+    }
+
+    /// Compares `check` with the checksum in the header of the snapshot file. The caller computes `check` over all data chunks of the file.
+    fn check_chain(&self, check: u32) -> Result<(), LogError> {
+        if check == self.header.check {
+            return Ok(());
+        }
+        Err(LogError::corrupt(&self.name, 0, "the chunks of the snapshot do not match its header"))
+    }
+
+    /// Returns a reader for the state machine's data in this snapshot. The reader verifies the checksum of each chunk of the file before it returns
+    /// bytes from that chunk.
+    pub fn into_reader(self) -> SnapshotReader<D> {
+        SnapshotReader { file: self, next: 1, rest: Bytes::new(), check: 0 }
+    }
+}
+
+/// Reads the state of a snapshot from beginning to end. An error of kind `InvalidData` means damage and holds the
+/// [`LogError`].
+pub struct SnapshotReader<D: Disk> {
+    file: SnapshotFile<D>,
+    next: u64,
+    rest: Bytes,
+    check: u32,
+}
+
+impl<D: Disk + Clone> std::io::Read for SnapshotReader<D> {
+    fn read(&mut self, buffer: &mut [u8]) -> std::io::Result<usize> {
+        if self.rest.is_empty() {
+            let damaged = |error: LogError| std::io::Error::new(std::io::ErrorKind::InvalidData, error);
+            let chunk = self.file.chunk(self.next).map_err(|error| {
+                if let LogError::Io { source, .. } = error { source } else { damaged(error) }
+            })?;
+            let Some(chunk) = chunk else {
+                return self.file.check_chain(self.check).map(|()| 0).map_err(damaged);
+            };
+            self.check = chain(self.check, &chunk);
+            self.rest = chunk.slice(CHUNK_HEAD_BYTES..);
+            self.next += 1;
+        }
+        let len = buffer.len().min(self.rest.len());
+        buffer[..len].copy_from_slice(&self.rest[..len]);
+        self.rest.advance(len);
+        Ok(len)
+    }
+}
+
+impl Header {
+    /// The number of chunks into which the snapshot's state is split. The header is not counted.
+    pub(crate) fn chunks(&self) -> u64 {
+        self.content_bytes.div_ceil(u64::from(self.chunk_bytes))
+    }
+
+    pub(crate) fn file_bytes(&self) -> u64 {
+        u64::from(self.header_len) + self.chunks() * CHUNK_HEAD_BYTES as u64 + self.content_bytes
+    }
+
+    pub(crate) fn name(&self) -> SnapshotName {
+        SnapshotName { last: self.meta.last, bytes: self.file_bytes(), check: self.check }
+    }
+
+    /// The file offset and the length of chunk `number` of the snapshot. The length includes the chunk's length field and checksum.
+    pub(crate) fn place(&self, number: u64) -> Option<(u64, usize)> {
+        if number == 0 {
+            return Some((0, self.header_len as usize));
+        }
+        let before = number - 1;
+        if before >= self.chunks() {
+            return None;
+        }
+        let chunk_bytes = u64::from(self.chunk_bytes);
+        let offset = u64::from(self.header_len) + before * (CHUNK_HEAD_BYTES as u64 + chunk_bytes);
+        let len = chunk_bytes.min(self.content_bytes - before * chunk_bytes);
+        let len = usize::try_from(len).expect("a chunk is at most a few MiB");
+        Some((offset, CHUNK_HEAD_BYTES + len))
+    }
+
+    /// Checks one chunk of the snapshot and returns its payload; `None` if the length or the checksum of the chunk is wrong.
+    pub(crate) fn check_chunk(&self, cluster: ClusterId, number: u64, chunk: &Bytes) -> Option<Bytes> {
+        let (_, len) = self.place(number)?;
+        if chunk.len() != len || number == 0 {
+            return None;
+        }
+        let mut head = &chunk[..CHUNK_HEAD_BYTES];
+        let content = chunk.slice(CHUNK_HEAD_BYTES..);
+        let says = (head.get_u32_le() as usize, head.get_u32_le());
+        (says == (content.len(), chunk_check(cluster, self.meta.last, number, &content))).then_some(content)
+    }
+
+    pub(crate) fn encode(&self, options: &SnapshotOptions) -> Bytes {
+        let mut out = BytesMut::with_capacity(self.header_len as usize);
+        out.put_slice(MAGIC);
+        out.put_u32_le(FORMAT_VERSION);
+        out.put_u32_le(options.group.0);
+        out.put_slice(&options.cluster.0);
+        out.put_u32_le(self.header_len);
+        out.put_u32_le(self.chunk_bytes);
+        out.put_u64_le(self.content_bytes);
+        out.put_u32_le(self.check);
+        let meta_len =
+            u32::try_from(self.meta.encoded_len()).expect("a membership has some thousand nodes at most");
+        out.put_u32_le(meta_len);
+        self.meta.encode(&mut out);
+        assert!(out.len() + 4 <= self.header_len as usize, "the header has room for what it says");
+        out.put_bytes(0, self.header_len as usize - 4 - out.len());
+        let checksum = crc32c::crc32c(&out);
+        out.put_u32_le(checksum);
+        out.freeze()
+    }
+
+    /// Decodes and checks a snapshot header that was received from a peer or read from a file. `name` is the file name for errors.
+    pub(crate) fn decode(name: &str, bytes: &Bytes, options: &SnapshotOptions) -> Result<Header, LogError> {
+        let damage = |what: &str| LogError::corrupt(name, 0, what);
+        if bytes.len() < HEADER_FIXED_BYTES + 4 || !bytes.starts_with(MAGIC) {
+            return Err(damage("the file does not begin as a snapshot"));
+        }
+        let (checked, mut checksum) = bytes.split_at(bytes.len() - 4);
+        let mut fields = bytes.slice(MAGIC.len()..);
+        let found = fields.get_u32_le();
+        if crc32c::crc32c(checked) != checksum.get_u32_le() {
+            return Err(damage("the checksum of the snapshot's header does not match"));
+        }
+        if found > FORMAT_VERSION {
+            return Err(LogError::NewerFormat { file: name.to_owned(), found, max: FORMAT_VERSION });
+        }
+        let group = GroupId(fields.get_u32_le());
+        let mut cluster = ClusterId([0; 16]);
+        fields.copy_to_slice(&mut cluster.0);
+        if cluster != options.cluster {
+            return Err(LogError::OtherCluster {
+                file: name.to_owned(),
+                found: cluster,
+                wanted: options.cluster,
+            });
+        }
+        let (header_len, chunk_bytes) = (fields.get_u32_le(), fields.get_u32_le());
+        let (content_bytes, check) = (fields.get_u64_le(), fields.get_u32_le());
+        let meta_len = fields.get_u32_le() as usize;
+        let sound = group == options.group
+            && bytes.len() <= MAX_HEADER_BYTES
+            && header_len as usize == bytes.len()
+            && (1..=MAX_CHUNK_BYTES).contains(&(chunk_bytes as usize))
+            && content_bytes <= MAX_CONTENT_BYTES
+            && meta_len <= fields.len();
+        if !sound {
+            return Err(damage("the header of the snapshot contradicts itself or is another group's"));
+        }
+        let meta = SnapshotMeta::decode(&mut fields.split_to(meta_len))
+            .map_err(|error| damage(&format!("invalid snapshot metadata: {error}")))?;
+        LevelTooNew::check(meta.level, options.max_level).map_err(LogError::LevelTooNew)?;
+        Ok(Header { meta, header_len, chunk_bytes, content_bytes, check })
+    }
+
+    fn read<D: Disk>(
+        disk: &D,
+        file: &D::File,
+        name: &str,
+        options: &SnapshotOptions,
+    ) -> Result<Header, LogError> {
+        let failed = |error| LogError::io("cannot read", name, error);
+        let front = read_chunk(disk, file, 0, HEADER_FIXED_BYTES).map_err(failed)?;
+        if front.len() < HEADER_FIXED_BYTES {
+            return Err(LogError::corrupt(name, 0, ENDS_EARLY));
+        }
+        let len = (&front[32..36]).get_u32_le() as usize;
+        if !(HEADER_FIXED_BYTES..=MAX_HEADER_BYTES).contains(&len) {
+            return Err(LogError::corrupt(name, 0, "the file does not begin as a snapshot"));
+        }
+        let header = read_chunk(disk, file, 0, len).map_err(failed)?;
+        if header.len() < len {
+            return Err(LogError::corrupt(name, 0, ENDS_EARLY));
+        }
+        Header::decode(name, &header, options)
+    }
+}
+
+/// The length of the header for this metadata.
+pub(crate) fn header_len(meta: &SnapshotMeta) -> u32 {
+    let len = (HEADER_FIXED_BYTES + meta.encoded_len() + 4).next_multiple_of(512);
+    assert!(len <= MAX_HEADER_BYTES, "a membership has some thousand nodes at most");
+    u32::try_from(len).expect("the bound fits 32 bits")
+}
+
+/// Computes the checksum of one chunk of a snapshot.
+pub(crate) fn chunk_check(cluster: ClusterId, last: EntryId, number: u64, content: &[u8]) -> u32 {
+    let words = [last.term.0, last.index.0, number].map(u64::to_le_bytes);
+    let seed = crc32c::crc32c_append(crc32c::crc32c(&cluster.0), words.as_flattened());
+    crc32c::crc32c_append(seed, content)
+}
+
+/// Adds the length and the checksum of `chunk` to `check`, the running checksum over all chunks.
+pub(crate) fn chain(check: u32, chunk: &[u8]) -> u32 {
+    crc32c::crc32c_append(check, &chunk[..CHUNK_HEAD_BYTES])
+}
+
+/// Lists the snapshots on the disk, the newest last. If two end with the same entry, the snapshot that was received from a peer comes last.
+pub(crate) fn list<D: Disk>(disk: &D) -> Result<Vec<(EntryId, Origin)>, LogError> {
+    let names = disk.list(SNAPSHOT_DIR).map_err(|error| LogError::io("cannot list", SNAPSHOT_DIR, error))?;
+    let mut found: Vec<(EntryId, Origin)> = names.iter().filter_map(|name| parse_name(name)).collect();
+    found.sort_by_key(|(last, origin)| (last.index, last.term, *origin));
+    Ok(found)
+}
+
+/// The name of a snapshot's file.
+pub(crate) fn file_name(last: EntryId, origin: Origin) -> String {
+    let suffix = match origin {
+        Origin::Taken => TAKEN,
+        Origin::Received => RECEIVED,
+    };
+    format!("{SNAPSHOT_DIR}/{:016x}-{:016x}{suffix}", last.index.0, last.term.0)
+}
+
+pub(crate) fn parse_name(name: &str) -> Option<(EntryId, Origin)> {
+    let (digits, origin) = match (name.strip_suffix(TAKEN), name.strip_suffix(RECEIVED)) {
+        (Some(digits), _) => (digits, Origin::Taken),
+        (None, Some(digits)) => (digits, Origin::Received),
+        (None, None) => return None,
+    };
+    let (index, term) = digits.split_once('-')?;
+    let number = |digits: &str| u64::from_str_radix(digits, 16).ok();
+    let id = EntryId::new(number(term)?, number(index)?);
+    (file_name(id, origin).strip_prefix(SNAPSHOT_DIR)?.strip_prefix('/')? == name).then_some((id, origin))
+}
+
+/// The directory of the snapshots.
+pub(crate) const SNAPSHOT_DIR: &str = "snapshot";
+/// The maximum length of one chunk of a snapshot, in bytes. A chunk must fit into one network frame.
+pub const MAX_CHUNK_BYTES: usize = 4 << 20;
+/// The size of the prefix of each snapshot chunk, in bytes: a length field and a checksum.
+pub(crate) const CHUNK_HEAD_BYTES: usize = 8;
+/// The longest header of a snapshot, in bytes.
+pub(crate) const MAX_HEADER_BYTES: usize = 64 << 10;
+/// The maximum size of the state in a snapshot, in bytes. The limit prevents an overflow when file offsets are computed.
+const MAX_CONTENT_BYTES: u64 = 1 << 60;
+const HEADER_FIXED_BYTES: usize = 56;
+/// The offset of the cluster id in the header.
+const CLUSTER_AT: usize = 16;
+const ENDS_EARLY: &str = "the file ends within its header";
+const TAKEN: &str = ".taken";
+const RECEIVED: &str = ".received";
+const MAGIC: &[u8; 8] = b"QRTESNP\n";

@@ -1,0 +1,158 @@
+//! A snapshot that arrives from a peer in chunks, in a temporary file. Each chunk is checked when it arrives. The
+//! chunks survive a restart, and only the missing ones are requested again. The file becomes a snapshot when the log
+//! installs it.
+
+use std::io;
+
+use bytes::Bytes;
+use quorate_raft::snapshot::{SnapshotMeta, SnapshotName};
+
+use crate::disk::Disk;
+use crate::error::LogError;
+use crate::log::read::read_chunk;
+use crate::snapshot::file::{Header, Origin, SNAPSHOT_DIR, SnapshotOptions, chain, file_name};
+
+/// An incomplete snapshot from a peer. There is at most one.
+pub struct Incoming<D: Disk> {
+    disk: D,
+    file: D::File,
+    options: SnapshotOptions,
+    header: Header,
+    /// The number of the next snapshot chunk to receive. Invariant: all earlier chunks are in the file and were checked.
+    next: u64,
+    check: u32,
+}
+
+impl<D: Disk + Clone> Incoming<D> {
+    /// Begins to receive a snapshot; `first` is its header. Chunks of the same snapshot from an earlier attempt are
+    /// kept. Chunks of any other snapshot are removed, so that two snapshots are never mixed.
+    ///
+    /// # Errors
+    /// [`LogError::Corrupt`], [`LogError::OtherCluster`], [`LogError::NewerFormat`], [`LogError::LevelTooNew`] if
+    /// this node cannot use a snapshot with this header: nothing has changed. [`LogError::Full`]: the chunks of an
+    /// earlier attempt are kept. [`LogError::Io`].
+    pub fn begin(disk: &D, options: SnapshotOptions, first: &Bytes) -> Result<Incoming<D>, LogError> {
+        let header = Header::decode(INCOMING_FILE, first, &options)?;
+        let failed = |error| LogError::of_growing("cannot write", INCOMING_FILE, error);
+        match disk.open(INCOMING_FILE) {
+            Ok(file) => {
+                let front = read_chunk(disk, &file, 0, first.len()).map_err(failed)?;
+                if front == *first {
+                    let mut incoming =
+                        Incoming { disk: disk.clone(), file, options, header, next: 1, check: 0 };
+                    incoming.take_stock(first)?;
+                    return Ok(incoming);
+                }
+                disk.remove(INCOMING_FILE).map_err(failed)?;
+            }
+            Err(error) if error.kind() == io::ErrorKind::NotFound => {}
+            Err(error) => return Err(failed(error)),
+        }
+        let file = disk.create(INCOMING_FILE).map_err(failed)?;
+        disk.write_at(&file, first, 0).map_err(failed)?;
+        Ok(Incoming { disk: disk.clone(), file, options, header, next: 1, check: 0 })
+    }
+
+    /// Resumes a snapshot transfer: keeps the intact chunks at the beginning of the temporary file, and writes them again. The
+    /// rewrite is needed after a failed sync, when the page cache may hold bytes that no later sync would write to the disk.
+    fn take_stock(&mut self, first: &Bytes) -> Result<(), LogError> {
+        let failed = |error| LogError::of_growing("cannot write", INCOMING_FILE, error);
+        self.disk.write_at(&self.file, first, 0).map_err(failed)?;
+        while let Some((offset, len)) = self.header.place(self.next) {
+            let chunk = read_chunk(&self.disk, &self.file, offset, len)
+                .map_err(|error| LogError::io("cannot read", INCOMING_FILE, error))?;
+            if self.header.check_chunk(self.options.cluster, self.next, &chunk).is_none() {
+                break;
+            }
+            self.disk.write_at(&self.file, &chunk, offset).map_err(failed)?;
+            self.check = chain(self.check, &chunk);
+            self.next += 1;
+        }
+        Ok(())
+    }
+
+    /// The identity of the snapshot.
+    pub fn name(&self) -> SnapshotName {
+        self.header.name()
+    }
+
+    /// The number of the next snapshot chunk to receive; equal to [`Incoming::chunks`] if the snapshot is complete.
+    pub fn next(&self) -> u64 {
+        self.next
+    }
+
+    /// The number of chunks in which the snapshot is sent. The header counts as one chunk.
+    pub fn chunks(&self) -> u64 {
+        1 + self.header.chunks()
+    }
+
+    /// Stores the next chunk of the incoming snapshot. Returns false and changes nothing if `chunk` is out of order or damaged.
+    ///
+    /// # Errors
+    /// [`LogError::Full`]: request the chunk again when there is space. [`LogError::Io`].
+    pub fn take(&mut self, number: u64, chunk: &Bytes) -> Result<bool, LogError> {
+        let whole = self.header.check_chunk(self.options.cluster, number, chunk).is_some();
+        if number != self.next || !whole {
+            return Ok(false);
+        }
+        let (offset, _) = self.header.place(number).expect("a chunk that was checked has its place");
+        let written = self.disk.write_at(&self.file, chunk, offset);
+        written.map_err(|error| LogError::of_growing("cannot write", INCOMING_FILE, error))?;
+        self.check = chain(self.check, chunk);
+        self.next += 1;
+        assert!(self.next <= self.chunks(), "there are no more chunks than the header says");
+        Ok(true)
+    }
+
+    /// Makes the complete snapshot durable in its temporary file. After that the protocol may decide to install it.
+    ///
+    /// # Errors
+    /// [`LogError::Corrupt`] if the chunks do not match the header: the file was removed. [`LogError::Io`].
+    ///
+    /// # Panics
+    /// If a chunk is missing.
+    pub fn finish(self) -> Result<SnapshotMeta, LogError> {
+        assert!(self.next == self.chunks(), "a snapshot is finished when all its chunks are there");
+        if self.check != self.header.check {
+            remove(&self.disk)?;
+            let what = "the chunks of the snapshot do not match its header";
+            return Err(LogError::corrupt(INCOMING_FILE, 0, what));
+        }
+        self.disk
+            .sync(&self.file)
+            .map_err(|error| LogError::of_growing("cannot sync", INCOMING_FILE, error))?;
+        Ok(self.header.meta)
+    }
+}
+
+/// Durably renames the completely received snapshot to its final name. From then on the install must be completed:
+/// after a crash, the next start completes it.
+pub(crate) fn adopt<D: Disk>(disk: &D, meta: &SnapshotMeta) -> Result<(), LogError> {
+    let failed = |error| LogError::io("cannot install", INCOMING_FILE, error);
+    let name = file_name(meta.last, Origin::Received);
+    match disk.rename(INCOMING_FILE, &name) {
+        // The snapshot already has its final name: an earlier attempt to install it renamed it, and then failed because the disk was full.
+        Err(error) if error.kind() == io::ErrorKind::NotFound && disk.open(&name).is_ok() => {}
+        renamed => renamed.map_err(failed)?,
+    }
+    disk.sync_dir(SNAPSHOT_DIR).map_err(failed)
+}
+
+/// Renames a locally written snapshot file to `INCOMING_FILE`. The log can then install the snapshot as if it came from a peer.
+pub(crate) fn take_for_arrived<D: Disk>(disk: &D, meta: &SnapshotMeta) -> Result<(), LogError> {
+    let renamed = disk.rename(&file_name(meta.last, Origin::Taken), INCOMING_FILE);
+    renamed.map_err(|error| LogError::io("cannot rename", INCOMING_FILE, error))
+}
+
+/// Removes the incomplete snapshot.
+pub fn remove<D: Disk>(disk: &D) -> Result<(), LogError> {
+    match disk.remove(INCOMING_FILE) {
+        Err(error) if error.kind() != io::ErrorKind::NotFound => {
+            Err(LogError::io("cannot remove", INCOMING_FILE, error))
+        }
+        Ok(()) | Err(_) => Ok(()),
+    }
+}
+
+/// The temporary file for a snapshot that is being received. Its directory entry need not be synced before the snapshot is complete.
+const INCOMING_FILE: &str = "snapshot/incoming.part";

@@ -1,0 +1,150 @@
+//! Writes a snapshot of this node's own state: under a temporary name, synced, renamed, and the directory synced. A
+//! crash leaves the whole snapshot or none. The log is compacted only after [`SnapshotWriter::finish`] has returned.
+
+use std::io;
+
+use bytes::BufMut;
+use quorate_raft::snapshot::{SnapshotMeta, SnapshotName};
+
+use crate::disk::Disk;
+use crate::error::LogError;
+use crate::format::segment::BESIDE;
+use crate::snapshot::file::{
+    CHUNK_HEAD_BYTES, Header, MAX_CHUNK_BYTES, Origin, SNAPSHOT_DIR, SnapshotOptions, chain, chunk_check,
+    file_name, header_len,
+};
+
+/// A snapshot that is being written. The state is written to it as a stream; at most one chunk is in memory.
+pub struct SnapshotWriter<D: Disk> {
+    disk: D,
+    file: D::File,
+    options: SnapshotOptions,
+    header: Header,
+    /// The buffer for the next chunk of snapshot data to write. Its first bytes are reserved for the length and the checksum of the chunk.
+    chunk: Vec<u8>,
+    /// How many chunks of snapshot data have been written to the file.
+    chunks: u64,
+    beside: String,
+}
+
+impl<D: Disk + Clone> SnapshotWriter<D> {
+    /// Begins a snapshot with this metadata. Only one is written at a time: the temporary file of an earlier one is
+    /// removed.
+    ///
+    /// # Errors
+    /// [`LogError::Full`] if the disk has no space, else [`LogError::Io`].
+    ///
+    /// # Panics
+    /// If `options.chunk_bytes` is out of its range.
+    pub fn begin(
+        disk: D,
+        options: SnapshotOptions,
+        meta: SnapshotMeta,
+    ) -> Result<SnapshotWriter<D>, LogError> {
+        assert!((1..=MAX_CHUNK_BYTES).contains(&options.chunk_bytes), "a chunk fits into one frame");
+        assert!(meta.membership_index <= meta.last.index, "a snapshot covers the membership that it carries");
+        let beside = format!("{}{BESIDE}", file_name(meta.last, Origin::Taken));
+        let failed = |error| failed(&beside, error);
+        for name in disk.list(SNAPSHOT_DIR).map_err(failed)? {
+            if name.ends_with(BESIDE) {
+                disk.remove(&format!("{SNAPSHOT_DIR}/{name}")).map_err(failed)?;
+            }
+        }
+        let file = disk.create(&beside).map_err(failed)?;
+        let header = Header {
+            header_len: header_len(&meta),
+            meta,
+            chunk_bytes: u32::try_from(options.chunk_bytes).expect("the bound fits 32 bits"),
+            content_bytes: 0,
+            check: 0,
+        };
+        let mut chunk = Vec::with_capacity(CHUNK_HEAD_BYTES + options.chunk_bytes);
+        chunk.resize(CHUNK_HEAD_BYTES, 0);
+        Ok(SnapshotWriter { disk, file, options, header, chunk, chunks: 0, beside })
+    }
+
+    /// Makes the snapshot durable under its final name.
+    ///
+    /// # Errors
+    /// [`LogError::Full`] if the disk has no space: there is no snapshot, and nothing else has changed.
+    /// [`LogError::Io`] is fatal, as for the log.
+    pub fn finish(self) -> Result<SnapshotName, LogError> {
+        let (disk, beside) = (self.disk.clone(), self.beside.clone());
+        let finished = self.complete();
+        if matches!(finished, Err(LogError::Full { .. })) {
+            let _ = disk.remove(&beside);
+        }
+        finished
+    }
+
+    /// Removes the incomplete snapshot and frees its space.
+    ///
+    /// # Errors
+    /// [`LogError::Io`]: the next [`SnapshotWriter::begin`] removes the file.
+    pub fn discard(self) -> Result<(), LogError> {
+        self.disk.remove(&self.beside).map_err(|error| LogError::io("cannot remove", &self.beside, error))
+    }
+
+    /// The [`LogError`] for an error that the state machine returned while it wrote its state: [`LogError::Full`] if
+    /// the disk has no space.
+    pub fn failure(&self, error: io::Error) -> LogError {
+        failed(&self.beside, error)
+    }
+
+    fn complete(mut self) -> Result<SnapshotName, LogError> {
+        let beside = self.beside.clone();
+        let failed = |error| failed(&beside, error);
+        if self.chunk.len() > CHUNK_HEAD_BYTES {
+            self.put_chunk().map_err(failed)?;
+        }
+        assert!(self.chunks == self.header.chunks(), "the chunks hold the whole state");
+        let header = self.header.encode(&self.options);
+        self.disk.write_at(&self.file, &header, 0).map_err(failed)?;
+        self.disk.sync(&self.file).map_err(failed)?;
+        let name = file_name(self.header.meta.last, Origin::Taken);
+        self.disk.rename(&self.beside, &name).map_err(failed)?;
+        self.disk.sync_dir(SNAPSHOT_DIR).map_err(failed)?;
+        Ok(self.header.name())
+    }
+
+    fn put_chunk(&mut self) -> io::Result<()> {
+        let number = self.chunks + 1;
+        let content = &self.chunk[CHUNK_HEAD_BYTES..];
+        let len = u32::try_from(content.len()).expect("a chunk is at most a few MiB");
+        let check = chunk_check(self.options.cluster, self.header.meta.last, number, content);
+        let mut head = &mut self.chunk[..CHUNK_HEAD_BYTES];
+        head.put_u32_le(len);
+        head.put_u32_le(check);
+        self.header.content_bytes += u64::from(len);
+        let (offset, _) = self.header.place(number).expect("the chunk is counted in the length of the state");
+        self.disk.write_at(&self.file, &self.chunk, offset)?;
+        self.header.check = chain(self.header.check, &self.chunk);
+        self.chunks = number;
+        self.chunk.truncate(CHUNK_HEAD_BYTES);
+        Ok(())
+    }
+}
+
+impl<D: Disk + Clone> io::Write for SnapshotWriter<D> {
+    fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
+        let room = CHUNK_HEAD_BYTES + self.options.chunk_bytes - self.chunk.len();
+        let len = room.min(bytes.len());
+        self.chunk.extend_from_slice(&bytes[..len]);
+        if len == room {
+            self.put_chunk()?;
+        }
+        assert!(
+            self.chunk.len() < CHUNK_HEAD_BYTES + self.options.chunk_bytes,
+            "a full chunk is written at once"
+        );
+        Ok(len)
+    }
+
+    fn flush(&mut self) -> io::Result<()> {
+        Ok(())
+    }
+}
+
+fn failed(name: &str, error: io::Error) -> LogError {
+    LogError::of_growing("cannot write", name, error)
+}

@@ -1,0 +1,196 @@
+//! Creates the log of a new cluster, from the log of a cluster that has lost its quorum permanently, or from a backup.
+//!
+//! All checksums include the id of the cluster. So the snapshot and the entries are read, checked and written again,
+//! as if they came from a peer, into an empty directory. The source directory does not change. The file NODE is written
+//! last: if a crash comes earlier, no node starts on the new directory.
+//!
+//! The new log ends with the founding entry, which holds the new members. Every older membership in the copy is replaced by the
+//! new members too. Otherwise a joining node would refuse the log, because the step from the old members to the new ones is not a
+//! valid membership change.
+
+use std::io;
+use std::sync::Arc;
+
+use quorate_raft::bootstrap::{self, ClusterRecord};
+use quorate_raft::entry::{Entry, HardState, Membership, Payload};
+use quorate_raft::level::Level;
+use quorate_raft::snapshot::SnapshotMeta;
+use quorate_raft::stored::Stored;
+use quorate_raft::types::{EntryId, GroupId, WriteNumber};
+
+use crate::disk::Disk;
+use crate::error::LogError;
+use crate::log::{Content, Log};
+use crate::meta::data_dir::DataDir;
+use crate::meta::identity::{self, Wanted};
+use crate::recovery::open::LogOptions;
+use crate::snapshot::file::{SnapshotFile, SnapshotOptions};
+use crate::snapshot::incoming;
+use crate::snapshot::writer::SnapshotWriter;
+
+/// The data with which the new cluster begins.
+#[derive(Clone, Debug)]
+pub struct Founding {
+    /// The id of the new cluster, and its first node.
+    pub owner: Wanted,
+    /// The random incarnation of the new directory.
+    pub incarnation: u128,
+    /// The initial hard state of the new cluster's first node: the term of `entry`, and a vote for itself.
+    pub hard_state: HardState,
+    /// The membership entry that lists the members of the new cluster. It is appended after all copied entries.
+    pub entry: Entry,
+    /// The length of a segment, in bytes.
+    pub segment_bytes: u64,
+    /// The length of a chunk of the snapshot, in bytes.
+    pub chunk_bytes: usize,
+}
+
+/// Creates the log of a new cluster in the empty directory `target`. Copies the whole log `source`, appends the membership entry `founding.entry`, and
+/// makes the result durable. `stored` must be the value that `Log::open` returned together with `source`.
+///
+/// # Errors
+/// [`LogError::Full`] if the disk has no space. [`LogError::Corrupt`] if damage in `source` is found while copying. After any error the target directory
+/// is unusable.
+///
+/// # Panics
+/// - If `target` is not empty.
+/// - If `source` has lost data.
+/// - If `founding.entry` is not a membership entry.
+/// - If `founding.entry` does not directly follow the last entry of `source`, or does not have a higher term.
+pub fn found<S: Disk + Clone, T: Disk + Clone>(
+    source: &Log<S>,
+    stored: &Stored,
+    target: &T,
+    founding: &Founding,
+) -> Result<(), LogError> {
+    assert!(stored.damaged.is_empty() && stored.snapshot_lost.is_none(), "only a whole log is copied");
+    let mut new = NewLog::create(target, founding)?;
+    if let Some(meta) = &stored.snapshot {
+        let cluster = source.options.cluster;
+        let options = SnapshotOptions { cluster, ..founding.snapshot_options() };
+        let file = SnapshotFile::open(source.disk(), &options, meta.last)?;
+        let file = file.expect("the log was opened with this snapshot, and the directory is locked");
+        new.install(file, meta)?;
+    }
+    while new.log.last() < source.last() {
+        let from = new.log.last().index.next();
+        let plan = source.plan(from, source.last().index, MAX_COPY_BYTES);
+        let plan = plan.expect("the log holds all between its snapshot and its end");
+        let mut entries = plan.read(source.disk())?;
+        for entry in &mut entries {
+            if let Payload::Membership(members) = &mut entry.payload {
+                *members = Arc::clone(new.members());
+            }
+        }
+        new.write(Content { entries: &entries, ..EMPTY })?;
+    }
+    assert!(new.log.last() == source.last(), "all that the source holds is there");
+    new.finish()
+}
+
+/// Creates a log from the state in `backup`, in an empty directory, and appends the entry with the new members, durably.
+/// The whole backup is checked.
+///
+/// # Errors
+/// As [`found`].
+///
+/// # Panics
+/// If the target is not empty, or if the entry is not a membership in a later term directly after the last entry of
+/// the backup.
+pub fn found_from_backup<S: Disk + Clone, T: Disk + Clone>(
+    backup: SnapshotFile<S>,
+    target: &T,
+    founding: &Founding,
+) -> Result<(), LogError> {
+    let mut new = NewLog::create(target, founding)?;
+    let meta = backup.meta().clone();
+    new.install(backup, &meta)?;
+    new.finish()
+}
+
+impl Founding {
+    fn snapshot_options(&self) -> SnapshotOptions {
+        let (cluster, chunk_bytes) = (self.owner.cluster, self.chunk_bytes);
+        SnapshotOptions { cluster, group: GroupId(0), chunk_bytes, max_level: Level::MAX }
+    }
+}
+
+/// The log of the new cluster while it is written.
+struct NewLog<'a, T: Disk> {
+    target: &'a T,
+    founding: &'a Founding,
+    log: Log<T>,
+    /// The sequence number of the last write to `self.log`.
+    number: WriteNumber,
+}
+
+impl<'a, T: Disk + Clone> NewLog<'a, T> {
+    fn create(target: &'a T, founding: &'a Founding) -> Result<NewLog<'a, T>, LogError> {
+        let options = LogOptions {
+            segment_bytes: founding.segment_bytes,
+            ..LogOptions::new(founding.owner.cluster, None)
+        };
+        let (log, found) = Log::open(DataDir::open(target.clone())?, options)?;
+        assert!(
+            found.last == EntryId::ZERO && found.snapshot.is_none(),
+            "the new cluster begins in an empty directory"
+        );
+        Ok(NewLog { target, founding, log, number: WriteNumber(0) })
+    }
+
+    /// The members of the new cluster.
+    fn members(&self) -> &'a Arc<Membership> {
+        match &self.founding.entry.payload {
+            Payload::Membership(members) => members,
+            Payload::Noop | Payload::Command(_) => panic!("the new cluster begins with its members"),
+        }
+    }
+
+    fn write(&mut self, content: Content<'_>) -> Result<(), LogError> {
+        self.number = WriteNumber(self.number.0 + 1);
+        self.log.write(&[Content { number: self.number, ..content }])
+    }
+
+    /// Copies a snapshot and installs it like one from a peer.
+    fn install<S: Disk + Clone>(
+        &mut self,
+        file: SnapshotFile<S>,
+        meta: &SnapshotMeta,
+    ) -> Result<(), LogError> {
+        let hard_state = self.founding.hard_state;
+        // The term in the copied snapshot must not exceed the term in which the new cluster begins.
+        let term = meta.term.min(hard_state.term);
+        let meta = &SnapshotMeta { term, membership: Arc::clone(self.members()), ..meta.clone() };
+        let options = self.founding.snapshot_options();
+        let mut writer = SnapshotWriter::begin(self.target.clone(), options, meta.clone())?;
+        let copied = io::copy(&mut file.into_reader(), &mut writer);
+        copied.map_err(|error| {
+            let damage = error.downcast::<LogError>();
+            damage.unwrap_or_else(|error| LogError::of_growing("cannot copy", "the snapshot", error))
+        })?;
+        writer.finish()?;
+        incoming::take_for_arrived(self.target, meta)?;
+        self.write(Content { hard_state: Some(hard_state), install: Some(meta), ..EMPTY })
+    }
+
+    /// Appends the entry with the new members. Writes the file NODE last, so that no node starts on an incomplete directory.
+    fn finish(mut self) -> Result<(), LogError> {
+        let Founding { owner, incarnation, hard_state, entry, .. } = self.founding;
+        let last = self.log.last();
+        assert!(entry.id.index == last.index.next(), "the new members follow all that there is");
+        assert!(entry.id.term > last.term, "the new members are of a term that nobody has seen");
+        assert!(entry.id.term == hard_state.term, "the term of the node is that of its last entry");
+        let entries = std::slice::from_ref(entry);
+        self.write(Content { hard_state: Some(*hard_state), entries, ..EMPTY })?;
+        self.log.sync()?;
+        let founders = [(owner.node, bootstrap::fingerprint(*incarnation))].into();
+        let record = ClusterRecord { id: owner.cluster, founders };
+        identity::name_store(self.target, owner.node, &record, *incarnation)
+    }
+}
+
+/// A write without content.
+const EMPTY: Content<'static> =
+    Content { number: WriteNumber(0), hard_state: None, install: None, repaired: &[], entries: &[] };
+/// The size of the buffer while the log is copied, in bytes.
+const MAX_COPY_BYTES: usize = 4 << 20;

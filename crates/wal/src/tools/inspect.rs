@@ -1,0 +1,455 @@
+//! Inspects the log of a stopped node without a lock and without a change, for `quorate log inspect`.
+
+use std::fmt;
+
+use quorate_raft::entry::HardState;
+use quorate_raft::level::Level;
+use quorate_raft::types::{ClusterId, EntryId, GroupId};
+
+use crate::disk::Disk;
+use crate::error::{LogError, Note};
+use crate::format::batch::{HARD_STATE_LEN, take_hard_state};
+use crate::format::record::{Record, RecordKind, SECTOR, Seed, is_zero};
+use crate::format::segment::{Position, SEGMENT_DIR, SegmentHeader, segment_name, segment_of_name};
+use crate::meta::closed::{CLOSED_FILE, Closing};
+use crate::meta::identity::{self, NODE_FILE, PEERS_FILE, Wanted};
+use crate::meta::manifest::{MANIFEST_FILE, Manifest};
+use crate::recovery::open::list_segments;
+use crate::recovery::replay::{Expected, examine, read_whole};
+use crate::recovery::scan::{Batch, BrokenBatch, Case, Item, Scanned, SegmentBytes};
+use crate::recovery::snapshot_selection::Meeting;
+use crate::recovery::tail::{self, Proven};
+use crate::snapshot;
+use crate::snapshot::file::{SnapshotFile, SnapshotOptions};
+
+/// A finding about the log; `Display` gives one line. It never shows a payload, only its length and checksum.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct Finding {
+    /// The file's name within the data directory.
+    pub file: String,
+    /// The offset in the file, in bytes.
+    pub offset: u64,
+    /// The text that describes the finding.
+    pub what: String,
+    /// The severity of the finding.
+    pub state: FindingState,
+}
+
+/// The severity of a finding: whether the inspected data is intact, and if not, whether the node can still start.
+#[derive(Copy, Clone, PartialEq, Eq, Debug)]
+pub enum FindingState {
+    /// The inspected part of the log is intact.
+    Good,
+    /// A torn tail after a crash; the next start removes it.
+    Torn,
+    /// Limited damage: the node starts and gets the lost data from its peers.
+    Repairable,
+    /// Damage that prevents a start.
+    Damaged,
+    /// A newer version wrote the file. Nothing is damaged, but this program cannot read it.
+    Newer,
+}
+
+/// The summary of an inspection: counts of files, records and problems.
+#[derive(Clone, PartialEq, Eq, Debug, Default)]
+pub struct Totals {
+    /// The number of segment files.
+    pub segments: u64,
+    /// The number of intact snapshots.
+    pub snapshots: u64,
+    /// The number of batches that could be read, completely or in part.
+    pub batches: u64,
+    /// The number of entry records, including entries that were truncated later.
+    pub entries: u64,
+    /// The number of hard state records.
+    pub hard_states: u64,
+    /// The number of entries whose ids are known and whose bytes are lost.
+    pub lost_entries: u64,
+    /// The number of reported problems that are repairable: the node can still start ([`FindingState::Repairable`]).
+    pub repairables: u64,
+    /// The number of findings that are [`FindingState::Damaged`].
+    pub damages: u64,
+    /// How often the inspection could not read a file because a newer version of the program wrote it ([`FindingState::Newer`]).
+    pub newer: u64,
+    /// The highest feature level of the snapshots; 0 if there are none.
+    pub level: Level,
+}
+
+impl fmt::Display for Finding {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let mark = match self.state {
+            FindingState::Good => "",
+            FindingState::Torn => "TORN ",
+            FindingState::Repairable => "DAMAGED (repairable) ",
+            FindingState::Damaged => "DAMAGED ",
+            FindingState::Newer => "NEWER ",
+        };
+        write!(f, "{}:{} {mark}{}", self.file, self.offset, self.what)
+    }
+}
+
+/// Reads the whole log and passes each finding to `on_finding`, ordered by files and offsets. `records` adds a
+/// finding for each record. The last findings describe the log as a whole, as a start would see it.
+///
+/// # Errors
+/// [`LogError::Io`] if the directory cannot be read. Damage is a finding, not an error.
+pub fn inspect<D: Disk + Clone>(
+    disk: &D,
+    records: bool,
+    on_finding: &mut dyn FnMut(&Finding),
+) -> Result<Totals, LogError> {
+    let mut look = Inspection {
+        records,
+        on_finding,
+        totals: Totals::default(),
+        damages: Vec::new(),
+        owner: None,
+        closed: None,
+        proven: Proven::NOTHING,
+    };
+    look.identity(disk)?;
+    let manifest = look.manifest(disk)?;
+    look.closing(disk)?;
+    let names = disk.list(SEGMENT_DIR).unwrap_or_default();
+    let mut segments: Vec<u64> = names.iter().filter_map(|name| segment_of_name(name)).collect();
+    segments.sort_unstable();
+    for segment in &segments {
+        look.segment(disk, *segment, segments.last() == Some(segment))?;
+    }
+    look.snapshots(disk)?;
+    let segments = look.keep(list_segments(disk, manifest.as_ref()))?.unwrap_or_default();
+    if !segments.is_empty() {
+        look.whole(disk, manifest, &segments)?;
+    }
+    Ok(look.totals)
+}
+
+/// The working state of `inspect` while it checks the files of a data directory for damage.
+struct Inspection<'a> {
+    records: bool,
+    on_finding: &'a mut dyn FnMut(&Finding),
+    totals: Totals,
+    /// The files and offsets of reported damage, so that the check of the whole log does not report them again.
+    damages: Vec<(String, u64)>,
+    owner: Option<(ClusterId, GroupId)>,
+    closed: Option<Closing>,
+    proven: Proven,
+}
+
+impl Inspection<'_> {
+    fn say(&mut self, file: &str, offset: u64, state: FindingState, what: String) {
+        if matches!(state, FindingState::Damaged | FindingState::Repairable) {
+            if self.damages.iter().any(|(known, at)| known == file && *at == offset) {
+                return;
+            }
+            self.damages.push((file.to_owned(), offset));
+            let damaged = u64::from(state == FindingState::Damaged);
+            self.totals.damages += damaged;
+            self.totals.repairables += 1 - damaged;
+        }
+        (self.on_finding)(&Finding { file: file.to_owned(), offset, what, state });
+    }
+
+    /// Returns the value of `result`. If `result` reports a damaged, foreign or too new file, emits a finding and returns `None`.
+    /// Other errors are returned and end the inspection.
+    fn keep<T>(&mut self, result: Result<T, LogError>) -> Result<Option<T>, LogError> {
+        match result {
+            Ok(found) => Ok(Some(found)),
+            Err(error @ LogError::Io { .. }) => Err(error),
+            Err(LogError::Corrupt { file, offset, what }) => {
+                self.say(&file, offset, FindingState::Damaged, what);
+                Ok(None)
+            }
+            Err(LogError::OtherCluster { file, found, .. }) => {
+                self.say(&file, 0, FindingState::Damaged, format!("belongs to another cluster, {found}"));
+                Ok(None)
+            }
+            Err(LogError::NewerFormat { file, found, .. }) => {
+                self.totals.newer += 1;
+                let what = format!("has the newer format {found}: look at it with a newer version");
+                self.say(&file, 0, FindingState::Newer, what);
+                Ok(None)
+            }
+            Err(error) => Err(error),
+        }
+    }
+
+    /// Reports the node and the cluster to which the data directory belongs, and the number of known peers.
+    fn identity<D: Disk + Clone>(&mut self, disk: &D) -> Result<(), LogError> {
+        match self.keep(identity::owner_of(disk))? {
+            Some(Some(Wanted { cluster, node })) => {
+                let what = format!("node {node} of cluster {cluster}");
+                self.say(NODE_FILE, 0, FindingState::Good, what);
+            }
+            Some(None) => {
+                let what = "the file is missing: the id and the incarnation of the node are lost";
+                self.say(NODE_FILE, 0, FindingState::Damaged, what.to_owned());
+            }
+            None => {}
+        }
+        match self.keep(identity::peers_body(disk))? {
+            Some(Some(peers)) => {
+                let what = format!("{} peers met", peers.len() / identity::PEER_LEN);
+                self.say(PEERS_FILE, 0, FindingState::Good, what);
+            }
+            Some(None) => {
+                let what = "the file is missing: the known incarnations of the peers are lost";
+                self.say(PEERS_FILE, 0, FindingState::Damaged, what.to_owned());
+            }
+            None => {}
+        }
+        Ok(())
+    }
+
+    fn manifest<D: Disk>(&mut self, disk: &D) -> Result<Option<Manifest>, LogError> {
+        let found = self.keep(Manifest::read_any(disk))?;
+        if let Some(Some(manifest)) = found {
+            let what = format!(
+                "the log of cluster {}, from segment {} on",
+                manifest.cluster, manifest.first_segment
+            );
+            self.say(MANIFEST_FILE, 0, FindingState::Good, what);
+            self.owner = Some((manifest.cluster, manifest.group));
+        } else if found.is_some() {
+            self.say(MANIFEST_FILE, 0, FindingState::Damaged, "the file is missing".to_owned());
+        }
+        Ok(found.flatten())
+    }
+
+    /// Reports where the log ended at the last clean shutdown, according to the file CLOSED.
+    fn closing<D: Disk>(&mut self, disk: &D) -> Result<(), LogError> {
+        let (found, flaw) = self.keep(Closing::read(disk))?.flatten().unzip();
+        if let Some(Note { file, offset, what }) = flaw.flatten() {
+            self.say(&file, offset, FindingState::Repairable, what);
+        }
+        if let Some(closed) = found {
+            let what = format!(
+                "clean shutdown after batch {}, which ends at {}:{}, last entry {}",
+                closed.next_batch.saturating_sub(1),
+                segment_name(closed.end.segment),
+                closed.end.offset,
+                closed.last
+            );
+            self.say(CLOSED_FILE, 0, FindingState::Good, what);
+        }
+        self.closed = found;
+        self.proven = self.keep(Proven::read(disk, found))?.unwrap_or(Proven::NOTHING);
+        Ok(())
+    }
+
+    /// Checks the log and the snapshots together, as a starting node does, and reports the findings.
+    fn whole<D: Disk + Clone>(
+        &mut self,
+        disk: &D,
+        manifest: Option<Manifest>,
+        segments: &[u64],
+    ) -> Result<(), LogError> {
+        let Some((cluster, group)) = self.owner else { return Ok(()) };
+        let base = manifest.map_or(EntryId::ZERO, |manifest| manifest.base);
+        let (closed, proven) = (self.closed, self.proven);
+        let expected =
+            Expected { cluster, group, max_window_bytes: 0, base, closed, proven, damage_kept: true };
+        let Some(examined) = self.keep(examine(disk, expected, segments))? else { return Ok(()) };
+        if let Some(closed) = closed {
+            self.keep(closed.check(&examined.closing(expected)))?;
+        }
+        let index = &examined.replay.index;
+        let snapshots = SnapshotOptions { cluster, group, chunk_bytes: 1, max_level: Level::MAX };
+        let meeting = self.keep(Meeting::find(disk, &snapshots, index, true))?.unwrap_or_default();
+        for note in examined.replay.notes.iter().chain(&meeting.notes) {
+            self.say(&note.file, note.offset, FindingState::Repairable, note.what.clone());
+        }
+        let covered = meeting.snapshot.map_or(base.index, |meta| meta.last.index);
+        let file = segment_name(examined.end.segment);
+        for id in index.damaged().filter(|id| id.index > covered) {
+            self.totals.lost_entries += 1;
+            let what = format!("entry {id} is lost here: a peer may still have its bytes");
+            // Each lost entry needs its own finding. So do not use the method `say`, which reports each file and offset only once.
+            let state = FindingState::Repairable;
+            (self.on_finding)(&Finding { file: SEGMENT_DIR.to_owned(), offset: 0, what, state });
+        }
+        let hard_state = show_hard_state(examined.replay.hard_state);
+        let what = format!("the log ends: last entry {}, {hard_state}", index.last());
+        self.say(&file, examined.end.offset, FindingState::Good, what);
+        Ok(())
+    }
+
+    /// Reads and checks each snapshot completely. If a snapshot is damaged, the method `whole` decides later whether the node can still start.
+    fn snapshots<D: Disk + Clone>(&mut self, disk: &D) -> Result<(), LogError> {
+        let Some((cluster, group)) = self.owner else { return Ok(()) };
+        let options = SnapshotOptions { cluster, group, chunk_bytes: 1, max_level: Level::MAX };
+        for (last, origin) in snapshot::list(disk).unwrap_or_default() {
+            let name = snapshot::file_name(last, origin);
+            let found = SnapshotFile::open_as(disk, &options, last, origin);
+            let checked = found.and_then(|found| found.check().map(|()| found));
+            let found = match checked {
+                Ok(found) => found,
+                Err(LogError::Corrupt { offset, what, .. }) => {
+                    self.say(&name, offset, FindingState::Repairable, what);
+                    continue;
+                }
+                Err(error) => {
+                    self.keep::<()>(Err(error))?;
+                    continue;
+                }
+            };
+            self.totals.snapshots += 1;
+            let (bytes, chunks) = (found.name().bytes, found.chunks() - 1);
+            let level = found.meta().level;
+            self.totals.level = self.totals.level.or_higher(level);
+            let what = format!(
+                "a snapshot up to entry {last}: {bytes} bytes, its state in {chunks} chunks, feature level {level}"
+            );
+            self.say(&name, 0, FindingState::Good, what);
+        }
+        Ok(())
+    }
+
+    fn segment<D: Disk>(&mut self, disk: &D, segment: u64, is_last: bool) -> Result<(), LogError> {
+        let file = segment_name(segment);
+        let Some(bytes) = self.keep(read_whole(disk, &file))? else { return Ok(()) };
+        self.totals.segments += 1;
+        let header = bytes.first_chunk::<SECTOR>().map(|sector| SegmentHeader::decode(&file, sector));
+        let Some(header) = header else {
+            self.say(
+                &file,
+                0,
+                FindingState::Damaged,
+                "the file is shorter than a segment's header".to_owned(),
+            );
+            return Ok(());
+        };
+        let Some(header) = self.keep(header)? else { return Ok(()) };
+        let hard_state = show_hard_state(header.hard_state);
+        let what = format!(
+            "segment {} of cluster {}, {} bytes, after entry {}, from batch {} on, {hard_state}",
+            header.segment, header.cluster, header.len, header.previous, header.batch
+        );
+        self.say(&file, 0, FindingState::Good, what);
+        self.owner = self.owner.or(Some((header.cluster, header.group)));
+        let seed = Seed::new(header.cluster, segment);
+        self.batches(
+            &SegmentBytes { file: &file, segment, group: header.group, seed, bytes: &bytes },
+            is_last,
+        );
+        Ok(())
+    }
+
+    fn batches(&mut self, segment: &SegmentBytes<'_>, is_last: bool) {
+        let mut at = SECTOR;
+        loop {
+            match segment.scan(at) {
+                Scanned::Batch(batch) => {
+                    self.batch(segment, at, &batch);
+                    at = batch.end;
+                }
+                Scanned::Seal(next) => {
+                    let what = format!("the log goes on in {}", segment_name(next));
+                    return self.say(segment.file, at as u64, FindingState::Good, what);
+                }
+                Scanned::BrokenBatch(broken) => {
+                    let nothing =
+                        broken.case == Case::NoStart && is_zero(segment.bytes.get(at..).unwrap_or(&[]));
+                    if nothing {
+                        return;
+                    }
+                    match self.broken(segment, at, &broken, is_last) {
+                        Some(end) => at = end,
+                        None => return,
+                    }
+                }
+            }
+        }
+    }
+
+    /// Handles a broken batch at offset `at` of the segment, and adds any damage to the inspection report. Returns the offset at which the scan
+    /// continues, or `None` if the scan of this segment is finished.
+    fn broken(
+        &mut self,
+        segment: &SegmentBytes<'_>,
+        at: usize,
+        broken: &BrokenBatch,
+        is_last: bool,
+    ) -> Option<usize> {
+        let here = Position { segment: segment.segment, offset: at as u64 };
+        if is_last && self.closed.is_some_and(|closed| closed.end == here) {
+            // At the last clean shutdown, the log ended at this offset. Any stray bytes after it are reported later, by the check of the whole log.
+            return None;
+        }
+        if is_last && tail::judge(segment, at, broken, self.proven).is_ok() {
+            let what = format!("{}; the next start truncates the log here", broken.what);
+            self.say(segment.file, at as u64, FindingState::Torn, what);
+            return None;
+        }
+        if let Some(batch) = segment.salvage(at, broken) {
+            for (place, what) in &batch.flaws {
+                self.say(segment.file, *place as u64, FindingState::Repairable, what.clone());
+            }
+            self.batch(segment, at, &batch);
+            return Some(batch.end);
+        }
+        self.say(segment.file, broken.at as u64, FindingState::Damaged, broken.what.clone());
+        // Skip the damaged batch: search for the next intact batch, or for the end marker of the segment.
+        let behind = (at + SECTOR..segment.bytes.len()).step_by(SECTOR);
+        behind.into_iter().find(|at| matches!(segment.scan(*at), Scanned::Batch(_) | Scanned::Seal(_)))
+    }
+
+    fn batch(&mut self, segment: &SegmentBytes<'_>, at: usize, batch: &Batch) {
+        self.totals.batches += 1;
+        let runs: Vec<String> = batch
+            .runs
+            .iter()
+            .map(|run| {
+                format!("{}..={}", run.first, run.first.index.0.saturating_add(run.len).saturating_sub(1))
+            })
+            .collect();
+        let what = format!(
+            "batch {}, {} bytes, entries [{}], all before {}:{} durable",
+            batch.head.number,
+            batch.end - at,
+            runs.join(", "),
+            segment_name(batch.head.durable.segment),
+            batch.head.durable.offset
+        );
+        self.say(segment.file, at as u64, FindingState::Good, what);
+        for item in &batch.items {
+            let Item::Record(place, record) = item else { continue };
+            let body = segment.bytes.get(record.body.clone()).unwrap_or(&[]);
+            if record.head.kind == RecordKind::HardState {
+                self.totals.hard_states += 1;
+            } else {
+                self.totals.entries += 1;
+            }
+            if self.records {
+                self.say(segment.file, *place as u64, FindingState::Good, show_record(record, body));
+            }
+        }
+    }
+}
+
+/// Describes a record. Never shows its payload, only length and checksum.
+fn show_record(record: &Record, mut body: &[u8]) -> String {
+    let (id, len) = (EntryId::new(record.head.term, record.head.index), body.len());
+    let kind = match record.head.kind {
+        RecordKind::HardState if len == HARD_STATE_LEN => {
+            let hard_state = take_hard_state(&mut body).map(show_hard_state);
+            return format!("hard state {}", hard_state.as_deref().unwrap_or("out of range"));
+        }
+        RecordKind::HardState => "hard state with a wrong length",
+        RecordKind::Noop => "no-op",
+        RecordKind::Command => "command",
+        RecordKind::Membership => "membership",
+        RecordKind::RepairedNoop => "repaired no-op",
+        RecordKind::RepairedCommand => "repaired command",
+        RecordKind::RepairedMembership => "repaired membership",
+        RecordKind::Start | RecordKind::Footer | RecordKind::Seal => "frame",
+    };
+    let checksum = crc32c::crc32c(body);
+    format!("{kind} {id}, {len} bytes, crc32c {checksum:08x}, timestamp {} ms", record.head.timestamp_ms)
+}
+
+fn show_hard_state(HardState { term, vote, behind }: HardState) -> String {
+    let vote = vote.map_or_else(|| "none".to_owned(), |node| node.to_string());
+    let behind = if behind { ", behind: its directory is an older copy" } else { "" };
+    format!("{term}, vote {vote}{behind}")
+}

@@ -1,0 +1,4 @@
+//! Snapshot files and backups.
+
+pub(crate) mod backups;
+pub(crate) mod files;

@@ -120,15 +120,15 @@ pub(crate) fn failed(error: LogError) -> NodeError {
 pub(crate) fn not_restored(last: EntryId, error: &io::Error) -> LogError {
     let file = format!("the snapshot up to {last}");
     if error.kind() == io::ErrorKind::Unsupported {
-        return LogError::StateUnreadable { file, what: error.to_string() };
+        return LogError::StateUnreadable { file, reason: error.to_string() };
     }
     // An error of the operating system or of the log means that the file could not be read. Any other error means that the content was refused,
     // usually by `StateMachine::restore`.
     if error.raw_os_error().is_some() || error.get_ref().is_some_and(|cause| cause.is::<LogError>()) {
-        return LogError::Corrupt { file, offset: 0, what: format!("the state cannot be read: {error}") };
+        return LogError::Corrupt { file, offset: 0, reason: format!("the state cannot be read: {error}") };
     }
     let advice = "Start the binary that wrote the snapshot, or correct `StateMachine::restore`";
-    LogError::StateUnreadable { file, what: format!("the state cannot be restored: {error}. {advice}") }
+    LogError::StateUnreadable { file, reason: format!("the state cannot be restored: {error}. {advice}") }
 }
 
 /// Why there is no status of a member.
@@ -165,7 +165,7 @@ mod tests {
     #[test]
     fn only_a_failed_read_of_a_snapshot_counts_as_damage() {
         let damage =
-            LogError::Corrupt { file: "f".to_owned(), offset: 0, what: "a wrong checksum".to_owned() };
+            LogError::Corrupt { file: "f".to_owned(), offset: 0, reason: "a wrong checksum".to_owned() };
         for (error, is_damage) in [
             (io::Error::new(io::ErrorKind::InvalidData, damage), true),
             (io::Error::from_raw_os_error(5), true),

@@ -54,7 +54,7 @@ pub use json::Json;
 pub use node::backup::{Backup, BackupError};
 pub use node::{Node, NodeBuilder, Pending, Proposal, Proposed, Stale};
 pub use quorate_raft::level::Level;
-pub use quorate_raft::membership::ClusterRefusal;
+pub use quorate_raft::membership::AdminRefusal;
 pub use quorate_raft::snapshot::LevelTooNew;
 pub use quorate_raft::status::Role;
 pub use quorate_raft::types::{ClusterId, EntryId, Index, NodeId, Term};

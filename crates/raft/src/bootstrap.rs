@@ -15,7 +15,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use crate::types::mac::seal;
+use crate::types::mac::mac;
 use crate::types::{ClusterId, NodeId};
 
 /// The identity of a cluster, as each member stores it.
@@ -41,7 +41,7 @@ impl ClusterRecord {
 
 /// The public name of an incarnation. The incarnation itself is the node's secret key.
 pub fn fingerprint(incarnation: u128) -> u64 {
-    seal(incarnation, [u64::MAX, u64::MAX])
+    mac(incarnation, [u64::MAX, u64::MAX])
 }
 
 /// An empty node to another initial member: "do you belong to a cluster?"
@@ -163,7 +163,7 @@ impl Bootstrap {
         self.0 = State::Member(self.decision().expect("only a decision is persisted").clone());
     }
 
-    /// Permits this node to form a new cluster. The caller first leaves time for [`Bootstrap::on_called`].
+    /// Permits this node to form a new cluster. The caller first leaves time for [`Bootstrap::on_inbound_connection`].
     pub fn allow_forming(&mut self) {
         if let State::Searching(search) = &mut self.0 {
             search.may_form = true;
@@ -174,7 +174,7 @@ impl Bootstrap {
     /// The probe to send to each other initial member; `None` once the node has found its cluster.
     pub fn probe(&self) -> Option<Probe> {
         let State::Searching(search) = &self.0 else { return None };
-        let members = search.config.members.iter().fold(0, |hash, node| seal(0, [hash, node.get()]));
+        let members = search.config.members.iter().fold(0, |hash, node| mac(0, [hash, node.get()]));
         let confirm = search.confirmed.is_some();
         Some(Probe { token: search.config.token, members, round: search.round, confirm })
     }
@@ -220,7 +220,7 @@ impl Bootstrap {
     ///
     /// If the caller is no initial member, the cluster has grown since this node's settings were written, and probes would miss it. Calls from
     /// initial members are ignored, because their replies also tell whether this node is a founder.
-    pub fn on_called(&mut self, from: NodeId, cluster: ClusterId) {
+    pub fn on_inbound_connection(&mut self, from: NodeId, cluster: ClusterId) {
         if let State::Searching(Search { config, .. }) = &self.0
             && !config.members.contains(&from)
             && cluster.has_token(config.token)

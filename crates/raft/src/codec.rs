@@ -31,11 +31,11 @@
 //! Some fields in the table need an explanation:
 //! - `forced`: 1 if an operator or the old leader requested the election, 0 after an election timeout.
 //! - `handed over`: 1 if the election is part of a leadership transfer.
-//! - `held`: the last entry that the follower has acknowledged in this term.
-//! - `seal`: a keyed hash from the follower. The leader sends it back as proof that the follower has answered in this term.
-//! - `loss`: the random id with which a follower reports that it has lost acknowledged entries.
+//! - `last_acked`: the last entry that the follower has acknowledged in this term.
+//! - `mac`: a keyed hash from the follower. The leader sends it back as proof that the follower has answered in this term.
+//! - `rollback`: the random id with which a follower reports that it has lost acknowledged entries.
 //! - `through`: the entry that such a follower must hold before it counts in quorums again.
-//! - `standing`: the follower's report on whether it could take over as leader.
+//! - `health`: the follower's report on whether it could take over as leader.
 //! - `state is lost`: 1 if the sender has lost its snapshot. `base` is then the last entry that the sender has compacted.
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -47,7 +47,7 @@ use crate::config::MAX_PRIORITY;
 use crate::membership::change::MAX_ADDRESS_BYTES;
 use crate::types::entry::{Entry, Membership, Payload};
 use crate::types::level::Level;
-use crate::types::message::{Envelope, Ground, Loss, Message, Standing};
+use crate::types::message::{CampaignReason, Envelope, Message, PeerHealth, Rollback};
 use crate::types::{EntryId, Index, MAX_NUMBER, NodeId, Term};
 
 /// Why bytes could not be decoded.
@@ -151,32 +151,32 @@ impl Membership {
     /// Encodes this membership and appends the bytes to `out`.
     ///
     /// # Panics
-    /// If a list in the membership has more than [`MAX_MEMBERS_LEN`] nodes, or an address is too long.
+    /// If a list in the membership has more than [`MAX_ENCODED_MEMBERS`] nodes, or an address is too long.
     pub fn encode(&self, out: &mut BytesMut) {
         let put_len = |out: &mut BytesMut, len: usize, max_len: usize| {
             assert!(len <= max_len, "members and their addresses are bounded");
             out.put_u16_le(u16::try_from(len).expect("the bounds fit 16 bits"));
         };
         for list in [&self.voters, &self.voters_outgoing, &self.learners] {
-            put_len(out, list.len(), MAX_MEMBERS_LEN);
+            put_len(out, list.len(), MAX_ENCODED_MEMBERS);
             list.iter().for_each(|node| out.put_u64_le(node.get()));
         }
-        put_len(out, self.promotions.len(), MAX_MEMBERS_LEN);
+        put_len(out, self.promotions.len(), MAX_ENCODED_MEMBERS);
         for (learner, replaced) in &self.promotions {
             out.put_u64_le(learner.get());
             out.put_u64_le(replaced.map_or(0, NodeId::get));
         }
-        put_len(out, self.addresses.len(), MAX_MEMBERS_LEN);
+        put_len(out, self.addresses.len(), MAX_ENCODED_MEMBERS);
         for (node, address) in &self.addresses {
             out.put_u64_le(node.get());
             put_len(out, address.len(), MAX_ADDRESS_BYTES);
             out.put_slice(address.as_bytes());
         }
         if self.reserved_ids.is_empty() {
-            return out.put_u64_le(self.id_given);
+            return out.put_u64_le(self.max_used_id);
         }
-        out.put_u64_le(self.id_given | HAS_RESERVED_IDS);
-        put_len(out, self.reserved_ids.len(), MAX_MEMBERS_LEN);
+        out.put_u64_le(self.max_used_id | HAS_RESERVED_IDS);
+        put_len(out, self.reserved_ids.len(), MAX_ENCODED_MEMBERS);
         self.reserved_ids.iter().for_each(|node| out.put_u64_le(node.get()));
     }
 
@@ -195,7 +195,7 @@ impl Membership {
         if !learners.is_disjoint(&voters) || !learners.is_disjoint(&voters_outgoing) {
             return Err(DecodeError::Invalid("the set of learners"));
         }
-        let promotions = from.by_node(Reader::node_if_any)?;
+        let promotions = from.by_node(Reader::optional_node)?;
         let addresses = from.by_node(|from| {
             let len = usize::from(from.u16()?);
             if len > MAX_ADDRESS_BYTES {
@@ -204,23 +204,30 @@ impl Membership {
             from.text(len)
         })?;
         let flagged = from.u64()?;
-        let id_given = flagged & !HAS_RESERVED_IDS;
-        let has_reserved = flagged != id_given;
+        let max_used_id = flagged & !HAS_RESERVED_IDS;
+        let has_reserved = flagged != max_used_id;
         let reserved_ids =
             if has_reserved { from.by_node(|_| Ok(()))?.into_keys().collect() } else { BTreeSet::new() };
-        if id_given > MAX_NUMBER || has_reserved && reserved_ids.is_empty() {
+        if max_used_id > MAX_NUMBER || has_reserved && reserved_ids.is_empty() {
             return Err(DecodeError::Invalid("the highest id given"));
         }
-        let membership =
-            Membership { voters, voters_outgoing, learners, promotions, addresses, id_given, reserved_ids };
-        if membership.is_sound() { Ok(membership) } else { Err(DecodeError::Invalid("a membership")) }
+        let membership = Membership {
+            voters,
+            voters_outgoing,
+            learners,
+            promotions,
+            addresses,
+            max_used_id,
+            reserved_ids,
+        };
+        if membership.is_valid() { Ok(membership) } else { Err(DecodeError::Invalid("a membership")) }
     }
 }
 
 impl Envelope {
     /// Encodes this envelope and its message in the wire format, and appends the bytes to `out`.
     pub fn encode(&self, out: &mut BytesMut) {
-        out.reserve(ENVELOPE_BYTES_ORDINARY);
+        out.reserve(ENVELOPE_RESERVE_BYTES);
         out.put_slice(&[ENVELOPE_FORMAT, kind(&self.message)]);
         for number in [self.from.get(), self.to.get(), self.term.0] {
             out.put_u64_le(number);
@@ -231,13 +238,13 @@ impl Envelope {
                 put_id(out, *last);
                 out.put_u8(u8::from(*two_voters));
             }
-            Message::VoteRequest { last, ground, two_voters } => {
+            Message::VoteRequest { last, reason, two_voters } => {
                 put_id(out, *last);
                 out.put_u8(u8::from(*two_voters));
-                let (forced, handed_over, round) = match ground {
-                    Ground::Silence => (0, 0, 0),
-                    Ground::Operator => (1, 0, 0),
-                    Ground::Leader { round } => (1, 1, *round),
+                let (forced, handed_over, round) = match reason {
+                    CampaignReason::ElectionTimeout => (0, 0, 0),
+                    CampaignReason::Operator => (1, 0, 0),
+                    CampaignReason::Transfer { round } => (1, 1, *round),
                 };
                 out.put_slice(&[forced, handed_over]);
                 out.put_u64_le(round);
@@ -257,35 +264,36 @@ impl Envelope {
                 out.put_u64_le(prev.0);
                 put_id(out, *hint);
             }
-            Message::Heartbeat { commit, round, asks_promise, held, seal, loss } => {
+            Message::Heartbeat { commit, round, requests_lease, last_acked, mac, rollback } => {
                 out.put_u64_le(commit.0);
                 out.put_u64_le(*round);
-                out.put_u8(u8::from(*asks_promise));
-                put_id(out, *held);
-                out.put_u64_le(*seal);
-                out.put_u64_le(loss.map_or(0, |loss| loss.number));
-                put_id(out, loss.map_or(EntryId::ZERO, |loss| loss.through));
+                out.put_u8(u8::from(*requests_lease));
+                put_id(out, *last_acked);
+                out.put_u64_le(*mac);
+                out.put_u64_le(rollback.map_or(0, |rollback| rollback.id));
+                put_id(out, rollback.map_or(EntryId::ZERO, |rollback| rollback.rejoin_at));
             }
-            Message::HeartbeatResponse { round, standing, wall_ms, features, promise_us, loss, seal } => {
+            Message::HeartbeatResponse { round, health, wall_ms, features, promise_us, rollback_id, mac } => {
                 out.put_u64_le(*round);
-                let Standing { priority, disk_ticks, rests, full, may_vote } = *standing;
+                let PeerHealth { priority, disk_ticks, in_cooldown, full, may_vote } = *health;
                 out.put_u8(priority);
                 out.put_u32_le(disk_ticks);
-                out.put_u8(u8::from(rests) | u8::from(full) << 1 | u8::from(may_vote) << 2);
+                out.put_u8(u8::from(in_cooldown) | u8::from(full) << 1 | u8::from(may_vote) << 2);
                 out.put_u64_le(*wall_ms);
                 out.put_slice(&features.to_bytes());
-                for number in [promise_us, loss, seal] {
+                for number in [promise_us, rollback_id, mac] {
                     out.put_u64_le(*number);
                 }
             }
             Message::TimeoutNow { round } => out.put_u64_le(*round),
-            Message::RepairRequest { wanted, state_behind } => {
-                out.put_u8(u8::from(state_behind.is_some()));
-                put_id(out, state_behind.unwrap_or(EntryId::ZERO));
+            Message::RepairRequest { wanted, lost_snapshot } => {
+                out.put_u8(u8::from(lost_snapshot.is_some()));
+                put_id(out, lost_snapshot.unwrap_or(EntryId::ZERO));
                 out.put_u32_le(u32::try_from(wanted.len()).expect("a question is bounded below 2^32"));
                 wanted.iter().for_each(|id| put_id(out, *id));
             }
-            Message::RepairResponse { entries, snapshot: id } | Message::Donation { entries, prev: id } => {
+            Message::RepairResponse { entries, snapshot: id }
+            | Message::VoteCatchUp { entries, prev: id } => {
                 put_id(out, *id);
                 put_entries(out, entries);
             }
@@ -323,7 +331,7 @@ fn kind(message: &Message) -> u8 {
         Message::SnapshotOffer { .. } => 10,
         Message::RepairRequest { .. } => 11,
         Message::RepairResponse { .. } => 12,
-        Message::Donation { .. } => 13,
+        Message::VoteCatchUp { .. } => 13,
     }
 }
 
@@ -401,7 +409,7 @@ impl Reader<'_> {
     }
 
     /// Reads an optional node id: 0 means `None`.
-    pub fn node_if_any(&mut self) -> Result<Option<NodeId>, DecodeError> {
+    pub fn optional_node(&mut self) -> Result<Option<NodeId>, DecodeError> {
         match self.u64()? {
             0 => Ok(None),
             number => NodeId::checked(number).map(Some).ok_or(DecodeError::Invalid("a node id")),
@@ -410,7 +418,7 @@ impl Reader<'_> {
 
     /// Reads a node id. Fails if it is 0 or too large.
     pub fn node(&mut self) -> Result<NodeId, DecodeError> {
-        self.node_if_any()?.ok_or(DecodeError::Invalid("a node id"))
+        self.optional_node()?.ok_or(DecodeError::Invalid("a node id"))
     }
 
     /// Reads `len` bytes without copying them.
@@ -449,7 +457,7 @@ impl Reader<'_> {
         mut item: impl FnMut(&mut Self) -> Result<T, DecodeError>,
     ) -> Result<BTreeMap<NodeId, T>, DecodeError> {
         let len = usize::from(self.u16()?);
-        if len > MAX_MEMBERS_LEN {
+        if len > MAX_ENCODED_MEMBERS {
             return Err(DecodeError::Invalid("the number of members"));
         }
         let mut items = BTreeMap::new();
@@ -473,13 +481,13 @@ impl Reader<'_> {
             1 => Message::PreVoteResponse { granted: self.bool()? },
             2 => {
                 let (last, two_voters) = (self.id()?, self.bool()?);
-                let ground = match (self.bool()?, self.bool()?, self.number("a round")?) {
-                    (false, false, 0) => Ground::Silence,
-                    (true, false, 0) => Ground::Operator,
-                    (true, true, round) => Ground::Leader { round },
+                let reason = match (self.bool()?, self.bool()?, self.number("a round")?) {
+                    (false, false, 0) => CampaignReason::ElectionTimeout,
+                    (true, false, 0) => CampaignReason::Operator,
+                    (true, true, round) => CampaignReason::Transfer { round },
                     _ => return Err(DecodeError::Invalid("the reason for an election")),
                 };
-                Message::VoteRequest { last, ground, two_voters }
+                Message::VoteRequest { last, reason, two_voters }
             }
             3 => Message::VoteResponse { granted: self.bool()?, wall_ms: self.u64()? },
             4 => {
@@ -491,56 +499,56 @@ impl Reader<'_> {
             7 => Message::Heartbeat {
                 commit: self.index()?,
                 round: self.number("a round")?,
-                asks_promise: self.bool()?,
-                held: self.id()?,
-                seal: self.u64()?,
-                loss: match (self.number("a loss")?, self.id()?) {
+                requests_lease: self.bool()?,
+                last_acked: self.id()?,
+                mac: self.u64()?,
+                rollback: match (self.number("a loss")?, self.id()?) {
                     (0, EntryId::ZERO) => None,
                     (0, _) => return Err(DecodeError::Invalid("the end of a loss")),
-                    (number, through) => Some(Loss { number, through }),
+                    (id, rejoin_at) => Some(Rollback { id, rejoin_at }),
                 },
             },
             8 => Message::HeartbeatResponse {
                 round: self.number("a round")?,
-                standing: self.standing()?,
+                health: self.health_report()?,
                 wall_ms: self.u64()?,
                 features: Level::from_bytes(self.u32()?.to_le_bytes()),
                 promise_us: self.number("a promise")?,
-                loss: self.number("a loss")?,
-                seal: self.u64()?,
+                rollback_id: self.number("a loss")?,
+                mac: self.u64()?,
             },
             9 => Message::TimeoutNow { round: self.number("a round")? },
             10 => Message::SnapshotOffer { last: self.id()? },
             11 => {
-                let state_behind = match (self.bool()?, self.id()?) {
-                    (true, behind) => Some(behind),
+                let lost_snapshot = match (self.bool()?, self.id()?) {
+                    (true, rolled_back) => Some(rolled_back),
                     (false, EntryId::ZERO) => None,
                     (false, _) => return Err(DecodeError::Invalid("the place of a state that is not lost")),
                 };
-                Message::RepairRequest { wanted: self.list(16, Reader::id)?, state_behind }
+                Message::RepairRequest { wanted: self.list(16, Reader::id)?, lost_snapshot }
             }
             12 => Message::RepairResponse { snapshot: self.id()?, entries: self.entries()? },
-            13 => Message::Donation { prev: self.id()?, entries: self.entries()? },
+            13 => Message::VoteCatchUp { prev: self.id()?, entries: self.entries()? },
             _ => return Err(DecodeError::Invalid("the kind of a message")),
         })
     }
 
-    fn standing(&mut self) -> Result<Standing, DecodeError> {
+    fn health_report(&mut self) -> Result<PeerHealth, DecodeError> {
         let (priority, disk_ticks, flags) = (self.u8()?, self.u32()?, self.u8()?);
         if priority > MAX_PRIORITY || flags > 7 {
             return Err(DecodeError::Invalid("how fit a node is to lead"));
         }
-        let [rests, full, may_vote] = [1, 2, 4].map(|flag| flags & flag != 0);
-        Ok(Standing { priority, disk_ticks, rests, full, may_vote })
+        let [in_cooldown, full, may_vote] = [1, 2, 4].map(|flag| flags & flag != 0);
+        Ok(PeerHealth { priority, disk_ticks, in_cooldown, full, may_vote })
     }
 }
 
 /// The maximum number of nodes in one list of a membership.
-pub const MAX_MEMBERS_LEN: usize = 1_024;
-/// Set in an encoded `Membership::id_given` if the list of reserved ids follows.
+pub const MAX_ENCODED_MEMBERS: usize = 1_024;
+/// Set in an encoded `Membership::max_used_id` if the list of reserved ids follows.
 const HAS_RESERVED_IDS: u64 = 1 << 63;
 /// The first byte of an encoded envelope: the version of the wire format.
 const ENVELOPE_FORMAT: u8 = 1;
 /// The buffer space reserved before an envelope is encoded. Enough for any message without a list of entries or entry ids.
-const ENVELOPE_BYTES_ORDINARY: usize = 128;
+const ENVELOPE_RESERVE_BYTES: usize = 128;
 const ENTRY_HEADER_BYTES: usize = 1 + 8 + 8 + 8 + 8 + 4;

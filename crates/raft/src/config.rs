@@ -12,7 +12,7 @@ pub struct Config {
     pub node: NodeId,
     /// The addresses of members from this node's settings. As the leader it adds them to each membership that it creates.
     pub addresses: BTreeMap<NodeId, String>,
-    /// Seed of the generator that spreads election timeouts. With [`SEED_WITHOUT_CHANCE`] all timeouts have the same length.
+    /// Seed of the generator that spreads election timeouts. With [`NO_JITTER_SEED`] all timeouts have the same length.
     pub seed: u64,
     /// The election timeout in ticks. A node that hears no leader waits this long, plus a random delay of up to one more timeout, before it campaigns
     /// (thesis 3.4).
@@ -35,7 +35,7 @@ pub struct Config {
     pub max_reads_len: usize,
     /// Enables donations: a voter sends a candidate the entries that the candidate's log lacks, and the candidate appends them. Only tests disable
     /// donations. Without them, some failures would leave the cluster unable to elect a leader.
-    pub donation: bool,
+    pub vote_catch_up: bool,
     /// How much this node is preferred as the leader, from 0 to [`MAX_PRIORITY`]. The leadership moves to a fit voter of higher priority
     /// once the cluster is stable. A node of priority 0 leads only if no other node can, and only as long as necessary.
     pub priority: u8,
@@ -45,9 +45,9 @@ pub struct Config {
     /// The feature level that this binary supports, sent to the leader in each heartbeat response. The protocol only carries the number.
     pub features: Level,
     /// The longest time, in ticks, that a newly started node waits for the other voters to accept its connections before it votes (`storage/rollback.rs`).
-    pub greeting_ticks: u64,
-    /// The secret key from this node's data directory. The node uses it to create and verify keyed hashes ([`seal`](crate::types::mac)).
-    pub seal_key: u128,
+    pub startup_grace_ticks: u64,
+    /// The secret key from this node's data directory. The node uses it to create and verify keyed hashes ([`mac`](crate::types::mac)).
+    pub mac_key: u128,
     /// Leases, with which a leader answers reads without a heartbeat round (thesis 6.4.1). `None`: every read waits for a round, and this
     /// node gives no promises to leaders.
     pub lease: Option<LeaseConfig>,
@@ -73,7 +73,7 @@ impl LeaseConfig {
     }
 
     /// Whether the settings are valid.
-    pub(crate) fn is_sound(&self) -> bool {
+    pub(crate) fn is_valid(&self) -> bool {
         (1..=MAX_DRIFT_PERCENT).contains(&self.max_clock_drift_percent)
             && self.promise_us <= MAX_PROMISE_US
             && self.lease_us(self.promise_us) > 0
@@ -96,12 +96,12 @@ impl Config {
             max_command_bytes: 1 << 20,
             max_window_bytes: 64 << 20,
             max_reads_len: 65_536,
-            donation: true,
+            vote_catch_up: true,
             priority: MAX_PRIORITY,
             max_clock_skew_ms: 1_000,
             features: Level::FIRST,
-            greeting_ticks: 0,
-            seal_key: 0,
+            startup_grace_ticks: 0,
+            mac_key: 0,
             lease: None,
         }
     }
@@ -134,7 +134,7 @@ impl Config {
                 "election_timeout_ticks must be at most 2^40: sums of timeouts must not wrap",
             ),
             (
-                self.greeting_ticks <= self.election_timeout_ticks,
+                self.startup_grace_ticks <= self.election_timeout_ticks,
                 "greeting_ticks must be at most election_timeout_ticks: a node that stands for election has waited",
             ),
             (self.max_append_bytes >= 1, "max_append_bytes must be at least 1"),
@@ -150,7 +150,7 @@ impl Config {
             (self.priority <= MAX_PRIORITY, "priority must be between 0 and 100"),
             (self.max_clock_skew_ms >= 1, "max_clock_skew_ms must be at least 1"),
             (
-                self.lease.is_none_or(|lease| lease.is_sound()),
+                self.lease.is_none_or(|lease| lease.is_valid()),
                 "a lease needs a bound on clock drift of 1 to 100 percent, and a promise of more than 2 ms and at most an hour",
             ),
         ];
@@ -163,7 +163,7 @@ impl Config {
 
 /// A seed that turns randomness off: the generator always returns 0. The simulator's state explorer uses it, so that equal Raft states do not differ
 /// in their generators. Do not use it in a real cluster: the nodes would campaign at the same time again and again.
-pub const SEED_WITHOUT_CHANCE: u64 = u64::MAX;
+pub const NO_JITTER_SEED: u64 = u64::MAX;
 
 /// The highest priority, which is also the default.
 pub const MAX_PRIORITY: u8 = 100;

@@ -7,16 +7,16 @@ use crate::types::{EntryId, Index, NodeId, Term};
 
 /// An event in the protocol, reported for logging, metrics and the golden test scripts.
 #[derive(Clone, PartialEq, Eq, Hash, Debug)]
-pub enum Fact {
+pub enum RaftEvent {
     /// The leader refuses connections, so the node no longer regards it as alive.
     LeaderSuspected {
         /// The leader of the current term.
         leader: NodeId,
     },
     /// The node has started a pre-vote for the given term.
-    PreCampaign(Term),
+    PreVoteStarted(Term),
     /// The node stands for election in this term.
-    Campaign(Term),
+    ElectionStarted(Term),
     /// The node leads this term.
     BecameLeader(Term),
     /// The node stopped leading.
@@ -27,40 +27,40 @@ pub enum Fact {
         reason: &'static str,
     },
     /// The node follows this leader.
-    Follows {
+    BecameFollower {
         /// The term of the leader that the node now follows.
         term: Term,
         /// The leader that the node now follows.
         leader: NodeId,
     },
     /// The membership that this node uses has changed. The new membership may not be committed yet.
-    Members {
+    MembershipChanged {
         /// The log index of the membership entry.
         index: Index,
         /// The membership that is now in force.
         members: Arc<Membership>,
     },
     /// The leader has started a leadership transfer.
-    HandsOver {
+    TransferStarted {
         /// The node that is to become the leader.
         to: NodeId,
     },
     /// A voter sent this candidate entries that the candidate lacked. The candidate has appended them to its log.
-    Adopted {
+    CaughtUpFromVoter {
         /// The voter that sent the entries.
         from: NodeId,
         /// The last entry of the candidate's log now.
         through: EntryId,
     },
     /// The leader has started a leadership transfer on its own decision.
-    GivesWay {
+    AutoTransferStarted {
         /// The node that is to become the leader.
         to: NodeId,
         /// Why the leader hands over, as text for the operator.
         reason: &'static str,
     },
     /// The leader gives up its lease because of a leadership transfer.
-    LeaseGivenUp,
+    LeaseReleased,
     /// This node refused a vote or did not stand for election, because a lease promise to a leader may still forbid it.
     VoteWithheld {
         /// The candidate that did not get the vote; it may be this node itself.
@@ -69,26 +69,26 @@ pub enum Fact {
         after_start: bool,
     },
     /// The successor did not take over in time. The old leader continues to lead.
-    LeadsOn {
+    TransferAborted {
         /// The node that failed to take over the leadership.
         to: NodeId,
     },
     /// The disk is full. This node takes no entries and does not lead until there is free space.
-    Paused,
+    WritesPaused,
     /// The pause for a full disk has ended: the node takes entries again.
-    Resumed,
+    WritesResumed,
     /// A newer leader's log replaced the entries from this index on. Never at or below the commit index.
-    Truncated {
+    LogTruncated {
         /// The first entry that was removed.
         from: Index,
     },
     /// A received snapshot was installed, and the log starts after it.
-    Installed {
+    SnapshotInstalled {
         /// The last entry that the snapshot covers.
         last: EntryId,
     },
     /// The disk has lost entries. This node asks its peers for those entries, and does not stand for election meanwhile.
-    Damaged {
+    DamageDetected {
         /// The number of lost entries.
         entries: u64,
         /// The first damaged entry of the log.
@@ -98,19 +98,19 @@ pub enum Fact {
     },
     /// The leader advanced its commit index after a peer reported the loss of its own snapshot. The report shows that the peer once held all entries
     /// that the snapshot covered. So the leader counts the report as an acknowledgement of those entries.
-    CommittedElsewhere {
+    CommitInferred {
         /// The entry at the new commit index.
         last: EntryId,
         /// The peer that has lost its snapshot.
         by: NodeId,
     },
     /// The snapshot that covered the compacted entries is lost. A peer must send a snapshot.
-    StateLost {
+    SnapshotLost {
         /// The entry before the first one in the log.
-        behind: EntryId,
+        base: EntryId,
     },
     /// A peer has sent intact copies of entries that are damaged at this node.
-    Repaired {
+    EntriesRepaired {
         /// The number of repaired entries.
         entries: u64,
         /// The peer that sent the intact entries.
@@ -118,30 +118,30 @@ pub enum Fact {
     },
     /// All damage is repaired: the replacements are on the disk, or a snapshot that covers the damage is being written. If the power fails
     /// before that write is durable, the next start finds the damage again and reports it.
-    Whole,
+    RepairCompleted,
     /// This node holds less than it acknowledged, because its data directory is an older copy. It neither votes nor counts until it has caught
     /// up.
-    Behind {
+    RollbackDetected {
         /// The last entry that the node still holds.
         last: EntryId,
     },
     /// This node was behind, and now holds again all entries that it may have acknowledged.
-    CaughtUp {
+    Rejoined {
         /// The entry up to which this node had to catch up: the first entry that the leader appended after it learned of the loss.
         through: EntryId,
     },
     /// A member's wall clock now differs from the quorum's time by more than the allowed skew, or has become correct again.
-    Clock {
+    ClockSkew {
         /// The member whose wall clock was compared with the clocks of a quorum.
         node: NodeId,
         /// The member's clock skew in milliseconds: positive if its clock is ahead, negative if it is behind. The reference is the latest time that
         /// the clocks of a quorum have all reached.
-        by_ms: i64,
+        skew_ms: i64,
         /// Whether the clock skew exceeds `Config::max_clock_skew_ms`.
-        is_off: bool,
+        exceeds_limit: bool,
     },
     /// A message was dropped because no correct peer sends it.
-    Ignored {
+    InvalidMessage {
         /// The sender of the dropped message.
         from: NodeId,
         /// Why the message was dropped, as text for the operator.

@@ -1,14 +1,14 @@
 //! All invariants of the protocol on one page (thesis figure 3.2, and what follows from it for one node).
 //!
-//! [`check`] and [`check_step`] check everything, after every step in tests and in the state explorer. `Raft::check_watermarks` is the cheap part,
+//! [`check`] and [`check_step`] check everything, after every step in tests and in the state explorer. `Raft::check_cheap_invariants` is the cheap part,
 //! and also runs after every step in production.
 
 use std::sync::Arc;
 
-use crate::event::Fact;
-use crate::log::Log;
+use crate::event::RaftEvent;
+use crate::log::RaftLog;
 use crate::raft::Raft;
-use crate::replication::progress::{Progress, Sending};
+use crate::replication::progress::{Progress, ProgressState};
 use crate::role::{Leader, RoleState};
 use crate::status::Role;
 use crate::types::entry::{Membership, Payload};
@@ -16,21 +16,24 @@ use crate::types::{EntryId, Index, NodeId};
 
 impl Raft {
     /// Checks the cheap invariants, such as the order of the snapshot, applied and commit indices. Runs in production too.
-    pub(crate) fn check_watermarks(&self) {
+    pub(crate) fn check_cheap_invariants(&self) {
         let (log, last) = (&self.log, self.log.last);
-        let is_covered = log.damage.state_lost || log.base.index <= self.snapshot.index;
+        let is_covered = log.damage.snapshot_lost || log.base.index <= self.snapshot.index;
         assert!(is_covered, "a snapshot covers the compacted entries");
         assert!(self.snapshot.index <= self.applied, "a snapshot covers only applied entries");
         assert!(self.applied <= self.commit, "only committed entries are applied");
         assert!(self.commit <= last.index, "the commit index is in the log");
         assert!(log.persisted() <= last.index, "persisted entries are in the log");
-        assert!(self.hard_state.behind == (self.loss > 0), "a loss has a number while the node is behind");
+        assert!(
+            self.hard_state.rolled_back == (self.rollback_id > 0),
+            "a loss has a number while the node is behind"
+        );
         assert!(last.term <= self.hard_state.term, "no entry is of a term that this node has not seen");
         if matches!(self.role, RoleState::Leader(_) | RoleState::Candidate(_)) {
             let has_own_vote = self.hard_state.vote == Some(self.config.node);
             assert!(has_own_vote, "a leader or candidate has voted for itself");
-            assert!(log.damage.is_none(), "a damaged node neither leads nor stands for election");
-            assert!(self.may_stand(), "a node on an older copy neither leads nor stands for election");
+            assert!(log.damage.is_empty(), "a damaged node neither leads nor stands for election");
+            assert!(self.is_eligible(), "a node on an older copy neither leads nor stands for election");
         }
     }
 }
@@ -40,13 +43,16 @@ impl Raft {
 /// # Panics
 /// If an invariant is broken: the code has a bug, and the next action of the node may lose data.
 pub fn check(raft: &Raft) {
-    raft.check_watermarks();
+    raft.check_cheap_invariants();
     check_log(&raft.log, raft.commit);
     check_memberships(&raft.log);
-    for promise in &raft.promises {
+    for promise in &raft.messages_after_sync {
         assert!(promise.term == raft.hard_state.term, "promises are made in the current term only");
     }
-    assert!(raft.promised.leader.term <= raft.hard_state.term, "no promise is to a leader of a later term");
+    assert!(
+        raft.lease_promises.leader.term <= raft.hard_state.term,
+        "no promise is to a leader of a later term"
+    );
     assert!(raft.election_due_ticks >= raft.config.election_timeout_ticks, "no election timer is too short");
     let is_leaderless = matches!(raft.role, RoleState::Follower(None) | RoleState::PreCandidate(_));
     assert!(raft.suspicion.is_none() || is_leaderless, "a node follows no leader that it suspects");
@@ -59,7 +65,7 @@ pub fn check(raft: &Raft) {
     }
 }
 
-fn check_log(log: &Log, commit: Index) {
+fn check_log(log: &RaftLog, commit: Index) {
     let starts = &log.term_starts;
     assert!(starts.is_sorted_by(|a, b| a.term < b.term && a.index < b.index), "runs of terms rise strictly");
     let mut expected = log.window_first();
@@ -75,8 +81,11 @@ fn check_log(log: &Log, commit: Index) {
         if let Payload::Membership(membership) = &entry.payload
             && log.memberships.first().is_none_or(|(first, _)| entry.id.index >= *first)
         {
-            let noted = log.memberships.iter().find(|(index, _)| *index == entry.id.index);
-            assert!(noted.is_some_and(|(_, known)| known == membership), "every membership entry is noted");
+            let recorded = log.memberships.iter().find(|(index, _)| *index == entry.id.index);
+            assert!(
+                recorded.is_some_and(|(_, known)| known == membership),
+                "every membership entry is noted"
+            );
         }
         assert!(entry.uptime_ms >= uptime_ms, "the uptime never falls along the log");
         (timestamp_ms, uptime_ms) = (entry.timestamp_ms, entry.uptime_ms);
@@ -101,11 +110,11 @@ fn check_log(log: &Log, commit: Index) {
 }
 
 /// Each membership is valid and follows from the one before it (thesis 4.3).
-fn check_memberships(log: &Log) {
+fn check_memberships(log: &RaftLog) {
     let memberships = &log.memberships;
-    assert!(memberships.iter().all(|(_, membership)| membership.is_sound()), "memberships are sound");
+    assert!(memberships.iter().all(|(_, membership)| membership.is_valid()), "memberships are sound");
     // Do not compare two consecutive memberships if a damaged log entry lies between them. The damaged entry may be another membership, which connects the two.
-    let follow = |pair: &&[(Index, Arc<Membership>)]| !log.damage.has_hole_between(pair[0].0, pair[1].0);
+    let follow = |pair: &&[(Index, Arc<Membership>)]| !log.damage.has_damage_between(pair[0].0, pair[1].0);
     for pair in memberships.windows(2).filter(follow) {
         let (before, after) = (&pair[0].1, &pair[1].1);
         assert!(after.follows(before), "voters change jointly, and ids are given once");
@@ -114,12 +123,12 @@ fn check_memberships(log: &Log) {
 
 fn check_leader(raft: &Raft, leader: &Leader) {
     let uncommitted = raft.log.memberships.iter().filter(|(index, _)| *index > raft.commit).count();
-    let begun = raft.log.memberships.last().is_some_and(|(index, _)| *index >= leader.term_first);
+    let begun = raft.log.memberships.last().is_some_and(|(index, _)| *index >= leader.term_start_index);
     assert!(!begun || uncommitted <= 1, "a leader begins a change only when the one before it is committed");
     let last = raft.log.last;
     assert!(last.term == raft.hard_state.term, "a leader's last entry is its own: the no-op or a later one");
-    if leader.term_first > raft.log.base.index {
-        assert!(raft.log.term_at(leader.term_first) == Some(last.term), "a term begins with a no-op");
+    if leader.term_start_index > raft.log.base.index {
+        assert!(raft.log.term_at(leader.term_start_index) == Some(last.term), "a term begins with a no-op");
     }
     assert!(!leader.peers.contains_key(&raft.config.node), "a leader is no peer of itself");
     assert!(leader.reads.len <= raft.config.max_reads_len, "the number of waiting reads is bounded");
@@ -128,14 +137,17 @@ fn check_leader(raft: &Raft, leader: &Leader) {
     let is_known = |node: &NodeId| *node == raft.config.node || leader.peers.contains_key(node);
     assert!(members.iter().all(is_known), "a leader knows all members");
     let is_wanted =
-        |(node, peer): (&NodeId, &Progress)| members.contains(node) != peer.departing_ticks.is_some();
+        |(node, peer): (&NodeId, &Progress)| members.contains(node) != peer.ticks_since_removal.is_some();
     assert!(leader.peers.iter().all(is_wanted), "each peer is a member or departs");
-    let noted = &leader.lease.rounds;
-    assert!(noted.iter().is_sorted_by(|a, b| a.0 < b.0 && a.1 < b.1), "noted rounds rise with the clock");
-    assert!(noted.back().is_none_or(|(round, _)| *round <= leader.round), "only rounds that began are noted");
+    let recorded = &leader.lease.rounds;
+    assert!(recorded.iter().is_sorted_by(|a, b| a.0 < b.0 && a.1 < b.1), "noted rounds rise with the clock");
+    assert!(
+        recorded.back().is_none_or(|(round, _)| *round <= leader.round),
+        "only rounds that began are noted"
+    );
     let rounds = &leader.reads.rounds;
     assert!(rounds.iter().all(|read| read.round <= leader.round), "reads wait for rounds that began");
-    assert!(rounds.iter().all(|read| read.index >= leader.term_first), "reads wait for the own no-op");
+    assert!(rounds.iter().all(|read| read.index >= leader.term_start_index), "reads wait for the own no-op");
     for progress in leader.peers.values() {
         check_progress(raft, progress);
         assert!(progress.confirmed_round <= leader.round, "only rounds that began are answered");
@@ -147,12 +159,12 @@ fn check_progress(raft: &Raft, progress: &Progress) {
     assert!(progress.matched <= last, "no peer holds more of this log than the leader");
     assert!(progress.next > progress.matched, "entries that a peer holds are never sent again");
     assert!(progress.next <= last.next(), "only entries of the log are sent");
-    match &progress.sending {
-        Sending::Probe { .. } => {}
-        Sending::Snapshot { .. } => {
+    match &progress.state {
+        ProgressState::Probe { .. } => {}
+        ProgressState::Snapshot { .. } => {
             assert!(progress.next <= raft.log.base.index, "a snapshot is for a peer behind the log");
         }
-        Sending::Replicate { inflight, inflight_bytes } => {
+        ProgressState::Replicate { inflight, inflight_bytes } => {
             let mut before = progress.matched;
             for (index, _) in inflight {
                 assert!(*index > before, "unanswered messages reach further one by one");
@@ -173,18 +185,27 @@ fn check_progress(raft: &Raft, progress: &Progress) {
 pub fn check_step(before: &Raft, after: &Raft) {
     let (old, new) = (before.hard_state, after.hard_state);
     assert!(new.term >= old.term, "the term never falls");
-    let (term, vote) = before.vote_handed;
+    let (term, vote) = before.submitted_vote;
     if new.term == term && vote.is_some() {
         assert!(new.vote == vote, "a vote that was handed out never changes within its term");
     }
     if new != old {
-        assert!(after.hard_state_is_new, "a change of term or vote waits for its write");
+        assert!(after.hard_state_dirty, "a change of term or vote waits for its write");
     }
     assert!(after.commit >= before.commit, "the commit index never falls");
     assert!(after.applied >= before.applied, "the applied index never falls");
-    assert!(after.promised.clock_us >= before.promised.clock_us, "the monotonic clock never falls");
-    assert!(after.promised.leader.until_us >= before.promised.leader.until_us, "no promise is taken back");
-    assert!(after.promised.held_until_us >= before.promised.held_until_us, "no promise is taken back");
+    assert!(
+        after.lease_promises.clock_us >= before.lease_promises.clock_us,
+        "the monotonic clock never falls"
+    );
+    assert!(
+        after.lease_promises.leader.until_us >= before.lease_promises.leader.until_us,
+        "no promise is taken back"
+    );
+    assert!(
+        after.lease_promises.no_vote_until_us >= before.lease_promises.no_vote_until_us,
+        "no promise is taken back"
+    );
     assert!(after.write_number >= before.write_number, "numbers of writes only rise");
     assert!(after.log.base.index >= before.log.base.index, "the base of the log never falls");
     let kept = |start: &&EntryId| start.index <= before.commit && start.index > after.log.base.index;
@@ -204,8 +225,8 @@ pub fn check_step(before: &Raft, after: &Raft) {
         for (node, progress) in &leader.peers {
             let matched = later.peers.get(node).map(|peer| peer.matched);
             let is_gone = matched.is_none() && !after.membership().members().contains(node);
-            let loss = later.peers.get(node).and_then(|peer| peer.loss);
-            let has_lost = loss.is_some() && loss != progress.loss;
+            let rollback = later.peers.get(node).and_then(|peer| peer.rollback);
+            let has_lost = rollback.is_some() && rollback != progress.rollback;
             assert!(is_gone || has_lost || matched >= Some(progress.matched), "`matched` never falls");
         }
     }
@@ -215,19 +236,18 @@ pub fn check_step(before: &Raft, after: &Raft) {
 /// Checks that a change of role in one step is allowed, and that a leader has followed the commit rule.
 fn check_transition(before: &Raft, after: &Raft) {
     let (was, is) = (before.role(), after.role());
-    let stands = matches!(is, Role::PreCandidate | Role::Candidate);
-    assert!(was != Role::Leader || !stands, "a leader steps down before it stands for election");
+    let is_candidate = matches!(is, Role::PreCandidate | Role::Candidate);
+    assert!(was != Role::Leader || !is_candidate, "a leader steps down before it stands for election");
     if is == Role::Leader && was != Role::Leader {
         assert!(was == Role::Candidate, "only a candidate becomes leader");
         assert!(after.hard_state == before.hard_state, "an election is won in the term that it was held in");
-        assert!(!before.hard_state_is_new, "an election is won only once the own vote is durable");
+        assert!(!before.hard_state_dirty, "an election is won only once the own vote is durable");
     }
     if matches!(after.role, RoleState::Leader(_)) && after.commit > before.commit {
-        let is_told =
-            |fact: &Fact| matches!(fact, Fact::CommittedElsewhere { last, .. } if last.index == after.commit);
+        let is_inferred = |event: &RaftEvent| matches!(event, RaftEvent::CommitInferred { last, .. } if last.index == after.commit);
         assert!(
             after.log.term_at(after.commit) == Some(after.hard_state.term)
-                || after.out.facts.iter().any(is_told),
+                || after.out.events.iter().any(is_inferred),
             "a leader commits by counting only entries of its own term"
         );
     }

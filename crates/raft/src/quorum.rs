@@ -8,7 +8,7 @@ use crate::types::entry::Membership;
 
 /// The result of counting the votes or pre-votes of an election.
 #[derive(Copy, Clone, PartialEq, Eq, Debug)]
-pub enum PollResult {
+pub enum VoteResult {
     /// The candidate has won: a quorum granted the vote or pre-vote.
     Won,
     /// The candidate has lost: so many voters refused the vote or pre-vote that a quorum is no longer possible.
@@ -17,14 +17,14 @@ pub enum PollResult {
     Pending,
 }
 
-/// Counts the votes or pre-votes of an election. `answer` returns whether a node granted its vote, or `None` if the node has not answered.
-pub fn poll_result(membership: &Membership, answer: impl Fn(NodeId) -> Option<bool>) -> PollResult {
-    if has_quorum(membership, |node| answer(node) == Some(true)) {
-        PollResult::Won
-    } else if has_quorum(membership, |node| answer(node) != Some(false)) {
-        PollResult::Pending
+/// Counts the votes or pre-votes of an election. `response` returns whether a node granted its vote, or `None` if the node has not answered.
+pub fn vote_result(membership: &Membership, response: impl Fn(NodeId) -> Option<bool>) -> VoteResult {
+    if has_quorum(membership, |node| response(node) == Some(true)) {
+        VoteResult::Won
+    } else if has_quorum(membership, |node| response(node) != Some(false)) {
+        VoteResult::Pending
     } else {
-        PollResult::Lost
+        VoteResult::Lost
     }
 }
 
@@ -39,8 +39,8 @@ pub fn reached<T: Copy + Default + Ord>(membership: &Membership, value: impl Fn(
     let by_majority = |voters: &BTreeSet<NodeId>| {
         let mut values: Vec<T> = voters.iter().map(|voter| value(*voter)).collect();
         values.sort_unstable();
-        // The values are sorted. The voters from position `place` to the end are a majority, and each has reached at least `values[place]`.
-        values.len().checked_sub(voters.len() / 2 + 1).map_or(T::default(), |place| values[place])
+        // The values are sorted. The voters from position `position` to the end are a majority, and each has reached at least `values[position]`.
+        values.len().checked_sub(voters.len() / 2 + 1).map_or(T::default(), |position| values[position])
     };
     let reached = by_majority(&membership.voters);
     if membership.voters_outgoing.is_empty() {

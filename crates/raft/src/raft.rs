@@ -5,21 +5,21 @@
 
 use crate::config::Config;
 use crate::election::failover::{EarlyRequest, Suspicion};
-use crate::election::health::Fitness;
-use crate::event::Fact;
-use crate::log::Log;
-use crate::read::lease::Promised;
+use crate::election::health::NodeHealth;
+use crate::event::RaftEvent;
+use crate::log::RaftLog;
+use crate::read::lease::LeasePromises;
 use crate::ready::{Barrier, Input, Ready, Write};
-use crate::replication::progress::{Progress, Sending};
+use crate::replication::progress::{Progress, ProgressState};
 use crate::rng::Rng;
 use crate::role::RoleState;
 use crate::status::{PeerState, PeerStatus, Role, Status};
 use crate::storage::disk_full::Pause;
 use crate::storage::repair::Repair;
-use crate::storage::rollback::Greeting;
+use crate::storage::rollback::StartupGrace;
 use crate::storage::stored::Stored;
 use crate::types::entry::{Entry, HardState};
-use crate::types::message::{Envelope, Ground, Message};
+use crate::types::message::{CampaignReason, Envelope, Message};
 use crate::types::snapshot::SnapshotMeta;
 use crate::types::{EntryId, Index, NodeId, Term, WriteNumber};
 
@@ -34,8 +34,8 @@ pub struct Raft {
     /// Term and vote. Invariant: the term never falls, and a vote that was given never changes within its term.
     pub(crate) hard_state: HardState,
     /// Whether `hard_state` changed since the last write.
-    pub(crate) hard_state_is_new: bool,
-    pub(crate) log: Log,
+    pub(crate) hard_state_dirty: bool,
+    pub(crate) log: RaftLog,
     /// The last entry that the newest durable snapshot covers. Invariant: between the base of the log and `commit`.
     pub(crate) snapshot: EntryId,
     /// The received snapshot that the next write installs.
@@ -45,20 +45,20 @@ pub struct Raft {
     /// Set while the disk is full.
     pub(crate) pause: Option<Pause>,
     /// The next write is the first one since the full disk refused a write.
-    pub(crate) anew: bool,
+    pub(crate) after_disk_full: bool,
     /// The last write that carried term and vote.
     pub(crate) hard_state_write: WriteNumber,
     /// The term and the vote that were last handed out to the disk.
-    pub(crate) vote_handed: (Term, Option<NodeId>),
-    /// The `behind` flag of the last durable hard state: whether this node would be behind after a crash.
-    pub(crate) behind_on_disk: bool,
+    pub(crate) submitted_vote: (Term, Option<NodeId>),
+    /// The `rolled_back` flag of the last durable hard state: whether this node would be behind after a crash.
+    pub(crate) rolled_back_on_disk: bool,
     /// The commit index. Invariant: never falls, at most the last entry.
     pub(crate) commit: Index,
     /// The applied index. Invariant: never falls, at most `commit`.
     pub(crate) applied: Index,
     pub(crate) role: RoleState,
     /// This node's own fitness to lead.
-    pub(crate) fitness: Fitness,
+    pub(crate) health: NodeHealth,
     /// Ticks since the election timer was restarted. Counts in every role but leader. A message of the leader restarts the timer, so this
     /// is also the ticks since a follower has heard its leader.
     pub(crate) election_elapsed_ticks: u64,
@@ -72,24 +72,24 @@ pub struct Raft {
     /// The wall clock at the last tick.
     pub(crate) wall_ms: u64,
     /// Promises that this node has given to leaders, and the clock that they are measured by.
-    pub(crate) promised: Promised,
+    pub(crate) lease_promises: LeasePromises,
     /// The number of the last write that was handed to the disk.
     pub(crate) write_number: WriteNumber,
     /// Whether the state machine waits for entries that are being read back from the log.
     pub(crate) reading_back: bool,
-    /// The index of the last membership reported as `Fact::Members`. Between turns it is the index of the newest membership.
-    pub(crate) members_told: Index,
+    /// The index of the last membership reported as `RaftEvent::MembershipChanged`. Between turns it is the index of the newest membership.
+    pub(crate) reported_membership: Index,
     pub(crate) repair: Repair,
     /// Set while this node must wait before it votes after a start.
-    pub(crate) greeting: Option<Greeting>,
+    pub(crate) startup_grace: Option<StartupGrace>,
     /// The random number that identifies this node's data loss while the node is behind, else 0.
-    pub(crate) loss: u64,
-    /// The term whose leader has repeated `loss` in a heartbeat, and so does not count this node.
-    pub(crate) loss_known_in: Option<Term>,
+    pub(crate) rollback_id: u64,
+    /// The term whose leader has repeated `rollback` in a heartbeat, and so does not count this node.
+    pub(crate) rollback_acked_in: Option<Term>,
     /// Outgoing messages, such as votes and acknowledgements, that must wait until this node's state is durable. All are of the current
     /// term: they are dropped when the term changes.
-    pub(crate) promises: Vec<Envelope>,
-    /// The outputs collected during the turn, until `ready` returns them. Messages that wait for a write are in `promises` instead.
+    pub(crate) messages_after_sync: Vec<Envelope>,
+    /// The outputs collected during the turn, until `ready` returns them. Messages that wait for a write are in `messages_after_sync` instead.
     pub(crate) out: Ready,
 }
 
@@ -110,11 +110,14 @@ impl Raft {
         if snapshot_term > hard_state.term {
             hard_state = HardState { term: snapshot_term, vote: None, ..hard_state };
         }
-        let hard_state_is_new = hard_state != stored.hard_state;
+        let hard_state_dirty = hard_state != stored.hard_state;
         let snapshot = stored.snapshot.as_ref().map_or(EntryId::ZERO, |snapshot| snapshot.last);
-        let state_lost = stored.snapshot_lost.is_some();
-        assert!(state_lost || snapshot.index >= stored.base.index, "a snapshot holds the compacted entries");
-        assert!(!state_lost || stored.snapshot.is_none(), "a state that is lost is not there");
+        let snapshot_lost = stored.snapshot_lost.is_some();
+        assert!(
+            snapshot_lost || snapshot.index >= stored.base.index,
+            "a snapshot holds the compacted entries"
+        );
+        assert!(!snapshot_lost || stored.snapshot.is_none(), "a state that is lost is not there");
         // Compacted entries are committed, even if the snapshot that covered them is lost.
         let commit = snapshot.index.max(stored.base.index);
         assert!(snapshot.index <= stored.last.index, "log and snapshot meet");
@@ -122,49 +125,49 @@ impl Raft {
         let mut raft = Raft {
             rng: Rng::new(config.seed),
             hard_state,
-            hard_state_is_new,
-            log: Log::new(stored, config.max_window_bytes),
+            hard_state_dirty,
+            log: RaftLog::new(stored, config.max_window_bytes),
             snapshot,
             install: None,
             commit,
             installing: None,
             pause: None,
-            anew: false,
+            after_disk_full: false,
             hard_state_write: WriteNumber(0),
-            vote_handed: (hard_state.term, hard_state.vote),
-            behind_on_disk: hard_state.behind,
+            submitted_vote: (hard_state.term, hard_state.vote),
+            rolled_back_on_disk: hard_state.rolled_back,
             applied: snapshot.index,
             role: RoleState::Follower(None),
-            fitness: Fitness::default(),
+            health: NodeHealth::default(),
             election_elapsed_ticks: 0,
             election_due_ticks: config.election_timeout_ticks,
             suspicion: None,
             early_request: None,
             wall_ms: 0,
-            promised: Promised::default(),
+            lease_promises: LeasePromises::default(),
             write_number: WriteNumber(0),
             reading_back: false,
-            members_told: Index(0),
+            reported_membership: Index(0),
             repair: Repair::default(),
-            greeting: None,
-            loss: 0,
-            loss_known_in: None,
-            promises: Vec::new(),
+            startup_grace: None,
+            rollback_id: 0,
+            rollback_acked_in: None,
+            messages_after_sync: Vec::new(),
             out: Ready::default(),
             config,
         };
-        raft.members_told = raft.newest_membership().map_or(Index(0), |(index, _)| index);
+        raft.reported_membership = raft.newest_membership().map_or(Index(0), |(index, _)| index);
         raft.log.on_committed(raft.log.base.index, raft.commit);
         raft.restart_election_timer();
-        raft.begin_greeting();
-        raft.tell_damage();
-        raft.check_watermarks();
+        raft.begin_startup_grace();
+        raft.emit_damage();
+        raft.check_cheap_invariants();
         raft
     }
 
     /// Processes one input.
     pub fn step(&mut self, input: Input) {
-        let was_damaged = !self.log.damage.is_none();
+        let was_damaged = !self.log.damage.is_empty();
         match input {
             Input::Tick { elapsed, wall_ms } => self.on_tick(elapsed, wall_ms),
             // The clock input comes in every turn and cannot break the invariants, so it skips the checks at the end of `step`.
@@ -175,7 +178,7 @@ impl Raft {
             }
             Input::ReadIndex { ticket } => self.on_read_index(ticket),
             Input::Persisted(number) => self.on_persisted(number),
-            Input::NoRoom { from } => self.on_no_room(from),
+            Input::DiskFull { from } => self.on_disk_full(from),
             Input::Applied(index) => self.on_applied(index),
             Input::Fetched { peer, entries } => self.on_fetched(peer, entries),
             Input::FetchedForRepair { peer, entries } => self.on_fetched_for_repair(peer, entries),
@@ -189,52 +192,52 @@ impl Raft {
                 self.on_accepted(by);
             }
             Input::ConnectionRefused { peer } => self.on_connection_refused(peer),
-            Input::OlderCopy => self.on_older_copy(),
-            Input::Campaign => self.on_campaign(Ground::Operator),
+            Input::RollbackDetected => self.on_rollback_detected(),
+            Input::Campaign => self.on_campaign(CampaignReason::Operator),
             Input::Transfer { ticket, to } => self.on_transfer(ticket, to),
             Input::Change { ticket, change } => self.on_change(ticket, &change),
         }
-        self.notice_whole(was_damaged);
-        self.check_watermarks();
+        self.emit_if_repaired(was_damaged);
+        self.check_cheap_invariants();
     }
 
     /// The actions that follow from the inputs of this turn.
     pub fn ready(&mut self) -> Ready {
-        self.drive_changes();
-        self.tell_members();
+        self.advance_membership_change();
+        self.emit_membership_change();
         self.begin_read_round();
         self.send_appends();
-        let mut promises = std::mem::take(&mut self.promises);
-        let writes_log = self.may_write_log() && self.log_waits();
-        let writes_hard_state = self.hard_state_is_new && self.may_write_hard_state();
+        let mut messages_after_sync = std::mem::take(&mut self.messages_after_sync);
+        let writes_log = self.may_write_log() && self.has_unwritten_log();
+        let writes_hard_state = self.hard_state_dirty && self.may_write_hard_state();
         if !writes_log {
-            self.cap_promises(&mut promises);
+            self.cap_to_written(&mut messages_after_sync);
         }
         let mut ready = std::mem::take(&mut self.out);
         // Even with nothing new to write, votes and acknowledgements may depend on a pending write. Writes complete in order, so an empty
         // write holds these messages back until the pending write is durable.
-        let must_wait = !promises.is_empty() && self.log.writes_under_way() > 0;
+        let must_wait = !messages_after_sync.is_empty() && self.log.pending_writes() > 0;
         if writes_log || writes_hard_state || must_wait {
-            ready.write = Some(self.begin_write(promises));
+            ready.write = Some(self.begin_write(messages_after_sync));
         } else {
-            ready.send.extend(promises);
+            ready.messages.extend(messages_after_sync);
         }
         // Entries that are not on this node's disk yet are not applied: after a restart the state machine would be ahead of the log.
         ready.apply_through = self.commit.min(self.log.persisted());
-        self.check_watermarks();
+        self.check_cheap_invariants();
         ready
     }
 
     /// Builds the next write from the unwritten hard state, snapshot and entries, with the messages that must wait for it.
-    fn begin_write(&mut self, mut promises: Vec<Envelope>) -> Write {
+    fn begin_write(&mut self, mut messages_after_sync: Vec<Envelope>) -> Write {
         self.write_number = WriteNumber(self.write_number.0.checked_add(1).expect("writes are never 2^64"));
         let number = self.write_number;
         let writes_log = self.may_write_log();
         let mut hard_state = None;
-        if self.may_write_hard_state() && std::mem::take(&mut self.hard_state_is_new) {
+        if self.may_write_hard_state() && std::mem::take(&mut self.hard_state_dirty) {
             hard_state = Some(self.hard_state);
             self.hard_state_write = number;
-            self.vote_handed = (self.hard_state.term, self.hard_state.vote);
+            self.submitted_vote = (self.hard_state.term, self.hard_state.vote);
         }
         let (mut install, mut repaired, mut entries) = (None, Vec::new(), Vec::new());
         if writes_log {
@@ -246,20 +249,20 @@ impl Raft {
             let carries_more = install.is_some() || !repaired.is_empty();
             entries = self.log.begin_write(number, max_bytes, carries_more);
             if carries_more || !entries.is_empty() || hard_state.is_some() {
-                self.on_trial(number);
+                self.mark_retry(number);
             }
         } else {
-            self.log.begin_write_without(number);
+            self.log.begin_write_without_entries(number);
         }
-        self.cap_promises(&mut promises);
+        self.cap_to_written(&mut messages_after_sync);
         Write {
             number,
-            after_refusal: std::mem::take(&mut self.anew),
+            after_disk_full: std::mem::take(&mut self.after_disk_full),
             hard_state,
             install,
             repaired,
             entries,
-            barrier: Barrier::new(number, promises),
+            barrier: Barrier::new(number, messages_after_sync),
         }
     }
 
@@ -270,16 +273,16 @@ impl Raft {
         if !self.log.on_persisted(number) {
             return;
         }
-        self.fitness.disk.on_persisted();
-        self.on_room(number);
+        self.health.disk.on_persisted();
+        self.on_write_succeeded(number);
         self.on_applied(self.applied);
-        let hard_state_is_durable = !self.hard_state_is_new && self.hard_state_write <= number;
+        let hard_state_is_durable = !self.hard_state_dirty && self.hard_state_write <= number;
         if hard_state_is_durable {
-            self.behind_on_disk = self.hard_state.behind;
+            self.rolled_back_on_disk = self.hard_state.rolled_back;
         }
         if let RoleState::Leader(leader) = &mut self.role {
             leader.disk_silent_ticks = 0;
-            self.watch_disk();
+            self.update_disk_lag();
             self.advance_commit();
         } else if hard_state_is_durable && matches!(self.role, RoleState::Candidate(_)) {
             self.on_vote(self.config.node, true);
@@ -315,12 +318,12 @@ impl Raft {
     pub(crate) fn on_envelope(&mut self, envelope: Envelope) {
         let Envelope { from, to, term, message } = envelope;
         if to != self.config.node || from == to {
-            return self.ignore(from, "the addresses do not fit this node");
+            return self.drop_invalid(from, "the addresses do not fit this node");
         }
         if let Some(reason) = self.refute(from, term, &message) {
-            return self.ignore(from, reason);
+            return self.drop_invalid(from, reason);
         }
-        self.hear_for_repair(from);
+        self.record_repair_peer(from);
         // These messages skip the term rules: pre-votes name a future term, and repair messages are valid in every term.
         let is_of_any_term = matches!(
             message,
@@ -330,27 +333,27 @@ impl Raft {
                 | Message::RepairResponse { .. }
         );
         if !is_of_any_term && term > self.hard_state.term {
-            if let Message::VoteRequest { last, ground, two_voters } = message {
-                let hears_leader = ground == Ground::Silence && self.hears_leader();
-                let withheld = !hears_leader && self.withholds_vote(term, ground);
+            if let Message::VoteRequest { last, reason, two_voters } = message {
+                let has_live_leader = reason == CampaignReason::ElectionTimeout && self.has_live_leader();
+                let withheld = !has_live_leader && self.withholds_vote(term, reason);
                 if withheld {
-                    self.note_withheld(from);
+                    self.emit_vote_withheld(from);
                 }
-                if hears_leader {
+                if has_live_leader {
                     self.remember_early_request(
                         from,
                         term,
-                        Message::VoteRequest { last, ground, two_voters },
+                        Message::VoteRequest { last, reason, two_voters },
                     );
                 }
-                if hears_leader || withheld {
-                    return self.answer_vote(from, false);
+                if has_live_leader || withheld {
+                    return self.send_vote_response(from, false);
                 }
             }
             self.adopt_term(term);
         }
         // A donation is accepted even from a voter in an older term, because a leader created its entries, not the voter.
-        let is_older = term < self.hard_state.term && !matches!(message, Message::Donation { .. });
+        let is_older = term < self.hard_state.term && !matches!(message, Message::VoteCatchUp { .. });
         if is_older && !is_of_any_term {
             self.on_older_term(from, &message);
         } else {
@@ -371,8 +374,8 @@ impl Raft {
                     self.on_vote(from, granted);
                 }
             }
-            Message::VoteRequest { last, ground, two_voters } => {
-                self.on_vote_request(from, last, ground, two_voters);
+            Message::VoteRequest { last, reason, two_voters } => {
+                self.on_vote_request(from, last, reason, two_voters);
             }
             Message::VoteResponse { granted, wall_ms } => self.on_vote_response(from, granted, wall_ms),
             Message::AppendRequest { prev, entries, commit } => {
@@ -381,22 +384,22 @@ impl Raft {
             Message::AppendResponse { matched } => self.on_append_response(from, matched),
             Message::AppendRejected { prev, hint } => self.on_append_rejected(from, prev, hint),
             Message::SnapshotOffer { last } => self.on_snapshot_offer(from, last),
-            Message::Heartbeat { commit, round, asks_promise, held, seal, loss } => {
-                self.on_heartbeat(from, commit, round, asks_promise, (held, seal, loss));
+            Message::Heartbeat { commit, round, requests_lease, last_acked, mac, rollback } => {
+                self.on_heartbeat(from, commit, round, requests_lease, (last_acked, mac, rollback));
             }
-            Message::HeartbeatResponse { round, standing, wall_ms, features, promise_us, loss, seal } => {
+            Message::HeartbeatResponse { round, health, wall_ms, features, promise_us, rollback_id, mac } => {
                 if let Some(peer) = self.role.peer_mut(from) {
-                    (peer.standing, peer.features, peer.seal) = (Some(standing), features, seal);
+                    (peer.health, peer.features, peer.mac) = (Some(health), features, mac);
                 }
-                self.on_loss_told(from, round, loss);
+                self.on_rollback_report(from, round, rollback_id);
                 // A peer that has lost data may have forgotten its vote for a newer leader, so its promise gives no lease.
-                let promise_us = if loss == 0 { promise_us } else { 0 };
+                let promise_us = if rollback_id == 0 { promise_us } else { 0 };
                 self.on_heartbeat_response(from, round, wall_ms, promise_us);
             }
-            Message::Donation { prev, entries } => self.on_donation(from, term, prev, entries),
+            Message::VoteCatchUp { prev, entries } => self.on_vote_catch_up(from, term, prev, entries),
             Message::TimeoutNow { round } => self.on_timeout_now(from, round),
-            Message::RepairRequest { wanted, state_behind } => {
-                self.on_repair_request(from, &wanted, state_behind);
+            Message::RepairRequest { wanted, lost_snapshot } => {
+                self.on_repair_request(from, &wanted, lost_snapshot);
             }
             Message::RepairResponse { entries, snapshot } => {
                 self.on_repair_response(from, &entries, snapshot)
@@ -409,7 +412,7 @@ impl Raft {
     fn on_older_term(&mut self, from: NodeId, message: &Message) {
         let hint = EntryId::ZERO;
         match message {
-            Message::VoteRequest { .. } => self.answer_vote(from, false),
+            Message::VoteRequest { .. } => self.send_vote_response(from, false),
             Message::AppendRequest { prev, .. } => {
                 self.send(from, Message::AppendRejected { prev: prev.index, hint });
             }
@@ -418,7 +421,7 @@ impl Raft {
             }
             // Answer this old heartbeat with round 0, which confirms nothing. Its sender may have been re-elected in the current term, and would
             // mistake the old round number for a new one, because round numbers restart in each term.
-            Message::Heartbeat { .. } => self.answer_heartbeat(from, 0, 0),
+            Message::Heartbeat { .. } => self.send_heartbeat_response(from, 0, 0),
             Message::PreVoteRequest { .. }
             | Message::PreVoteResponse { .. }
             | Message::VoteResponse { .. }
@@ -427,7 +430,7 @@ impl Raft {
             | Message::HeartbeatResponse { .. }
             | Message::RepairRequest { .. }
             | Message::RepairResponse { .. }
-            | Message::Donation { .. }
+            | Message::VoteCatchUp { .. }
             | Message::TimeoutNow { .. } => {}
         }
     }
@@ -448,42 +451,42 @@ impl Raft {
         if hard_state.term == self.hard_state.term {
             assert!(self.hard_state.vote.is_none(), "a vote is given once for each term");
         } else {
-            self.promises.clear();
+            self.messages_after_sync.clear();
         }
         self.hard_state = hard_state;
-        self.hard_state_is_new = true;
+        self.hard_state_dirty = true;
     }
 
     /// Sends a message in the current term, without waiting for a disk write.
     pub(crate) fn send(&mut self, to: NodeId, message: Message) {
-        self.send_in(self.hard_state.term, to, message);
+        self.send_with_term(self.hard_state.term, to, message);
     }
 
     /// Sends a message with the given `term`, without waiting for a disk write.
-    pub(crate) fn send_in(&mut self, term: Term, to: NodeId, message: Message) {
-        assert!(!message.needs_write(), "a message that rests on a write leaves after the write");
-        self.out.send.push(Envelope { from: self.config.node, to, term, message });
+    pub(crate) fn send_with_term(&mut self, term: Term, to: NodeId, message: Message) {
+        assert!(!message.requires_sync(), "a message that rests on a write leaves after the write");
+        self.out.messages.push(Envelope { from: self.config.node, to, term, message });
     }
 
     /// Sends a message once everything that this node holds now is durable.
-    pub(crate) fn promise(&mut self, to: NodeId, message: Message) {
+    pub(crate) fn send_after_sync(&mut self, to: NodeId, message: Message) {
         if matches!(message, Message::AppendResponse { .. }) && !self.may_acknowledge() {
             return;
         }
         let envelope = Envelope { from: self.config.node, to, term: self.hard_state.term, message };
-        let is_merged = self.promises.last_mut().is_some_and(|last| last.merge(&envelope));
-        if !is_merged && !self.promises.contains(&envelope) {
-            self.promises.push(envelope);
+        let is_merged = self.messages_after_sync.last_mut().is_some_and(|last| last.merge(&envelope));
+        if !is_merged && !self.messages_after_sync.contains(&envelope) {
+            self.messages_after_sync.push(envelope);
         }
     }
 
     /// Reports that a message from the peer `from` was dropped because it violates the protocol. The runtime then closes the connection to that peer.
-    pub(crate) fn ignore(&mut self, from: NodeId, reason: &'static str) {
-        self.out.facts.push(Fact::Ignored { from, reason });
+    pub(crate) fn drop_invalid(&mut self, from: NodeId, reason: &'static str) {
+        self.out.events.push(RaftEvent::InvalidMessage { from, reason });
     }
 
     /// Advances the commit index to `index`, if `index` is higher.
-    pub(crate) fn commit_through(&mut self, index: Index) {
+    pub(crate) fn commit_to(&mut self, index: Index) {
         if index > self.commit {
             self.log.on_committed(self.commit, index);
             self.commit = index;
@@ -559,10 +562,10 @@ impl Raft {
             snapshot: self.snapshot,
             paused: self.is_paused(),
             window_bytes: self.log.window_bytes,
-            standing: self.standing(),
-            damaged_len: self.log.damage.len() as u64,
-            state_lost: self.log.damage.state_lost,
-            behind: self.is_behind() || self.behind_on_disk,
+            health: self.health_report(),
+            damaged_entries: self.log.damage.len() as u64,
+            snapshot_lost: self.log.damage.snapshot_lost,
+            rolled_back: self.is_rolled_back() || self.rolled_back_on_disk,
             peers: self.peer_statuses(),
             lease_left_us: self.lease_left_us(),
         }
@@ -585,14 +588,14 @@ impl Raft {
             voter: membership.is_voter(*node),
             matched: progress.matched,
             next: progress.next,
-            state: match progress.sending {
-                Sending::Probe { .. } => PeerState::Probe,
-                Sending::Replicate { .. } => PeerState::Replicate,
-                Sending::Snapshot { .. } => PeerState::Snapshot,
+            state: match progress.state {
+                ProgressState::Probe { .. } => PeerState::Probe,
+                ProgressState::Replicate { .. } => PeerState::Replicate,
+                ProgressState::Snapshot { .. } => PeerState::Snapshot,
             },
             inflight: progress.inflight().0,
             recently_active: progress.silent_ticks < self.config.election_timeout_ticks,
-            clock_skew_ms: progress.clock.and_then(|shown| shown.skew_ms),
+            clock_skew_ms: progress.clock.and_then(|reading| reading.skew_ms),
             features: progress.features,
         };
         leader.peers.iter().map(status).collect()

@@ -3,13 +3,13 @@
 
 use bytes::Bytes;
 
-use crate::membership::change::{Change, ClusterRefusal};
+use crate::membership::change::{AdminRefusal, Change};
 use crate::types::entry::{Entry, HardState};
 use crate::types::message::Envelope;
 use crate::types::snapshot::SnapshotMeta;
 use crate::types::{EntryId, Index, NodeId, Term, WriteNumber};
 
-pub use crate::event::Fact;
+pub use crate::event::RaftEvent;
 
 /// An input to the Raft core: elapsed time, a message, a request, or a report from the disk, the network or the state machine.
 #[derive(Clone, PartialEq, Eq, Hash, Debug)]
@@ -41,14 +41,14 @@ pub enum Input {
     },
     /// Requests a read index: the index that must be applied before a linearizable read is answered (thesis 6.4). Only a leader accepts it.
     ReadIndex {
-        /// Identifies the read. It is returned in [`Ready::reads`], `Ready::leased` or [`Ready::refused`].
+        /// Identifies the read. It is returned in [`Ready::reads`], `Ready::lease_reads` or [`Ready::refused`].
         ticket: u64,
     },
     /// All writes up to this number are durable.
     Persisted(WriteNumber),
     /// The disk had no space for write `from`. That write and all later pending writes are not carried out, so they do not change the log. The caller
-    /// must drop all writes until it gets a write with [`Write::after_refusal`] set.
-    NoRoom {
+    /// must drop all writes until it gets a write with [`Write::after_disk_full`] set.
+    DiskFull {
         /// The number of the write that failed because the disk was full.
         from: WriteNumber,
     },
@@ -102,19 +102,19 @@ pub enum Input {
     },
     /// A peer has refused this node's connection, because this node's data directory is an older copy: the peer remembers a later start of this node
     /// than the directory records.
-    OlderCopy,
+    RollbackDetected,
     /// Campaign at once, without regard to the timers (tests and operators).
     Campaign,
     /// Hand the leadership over, if this node leads (thesis 3.10).
     Transfer {
-        /// Identifies the request. It is returned in [`Ready::ended`].
+        /// Identifies the request. It is returned in [`Ready::admin_outcomes`].
         ticket: u64,
         /// The next leader; `None` leaves the choice to this leader.
         to: Option<NodeId>,
     },
     /// Change the members, if this node leads (thesis chapter 4).
     Change {
-        /// Identifies the request. It is returned in [`Ready::ended`].
+        /// Identifies the request. It is returned in [`Ready::admin_outcomes`].
         ticket: u64,
         /// The requested membership change.
         change: Change,
@@ -128,7 +128,7 @@ pub struct Ready {
     /// The data that must reach the disk, with the messages that wait for it. Writes are carried out in order of their numbers.
     pub write: Option<Write>,
     /// Messages that may be sent at once, because they depend on no pending write.
-    pub send: Vec<Envelope>,
+    pub messages: Vec<Envelope>,
     /// Proposals that were appended to the log: ticket and entry.
     pub accepted: Vec<(u64, EntryId)>,
     /// Proposals and reads that were refused before they had any effect. A retry is safe.
@@ -136,24 +136,24 @@ pub struct Ready {
     /// Reads that a heartbeat round has confirmed: ticket and read index. A read is linearizable once its index is applied.
     pub reads: Vec<(u64, Index)>,
     /// Reads that the lease has confirmed without a heartbeat round: ticket and read index. A read is linearizable once its index is applied.
-    pub leased: Vec<(u64, Index)>,
-    /// The timestamp for the reads in `Ready::reads` and `Ready::leased`, in milliseconds since 1970. The leader would give the same timestamp to a new entry.
+    pub lease_reads: Vec<(u64, Index)>,
+    /// The timestamp for the reads in `Ready::reads` and `Ready::lease_reads`, in milliseconds since 1970. The leader would give the same timestamp to a new entry.
     pub read_ms: u64,
     /// All entries up to this index may be applied: min(commit index, persisted index).
     pub apply_through: Index,
     /// Entries to read back from the log, each answered by [`Input::Fetched`] or [`Input::FetchedForRepair`].
     pub fetches: Vec<Fetch>,
     /// The leadership transfers and membership changes that have ended: the ticket of each request, and its result. Each request is reported exactly once.
-    pub ended: Vec<(u64, ClusterEnd)>,
+    pub admin_outcomes: Vec<(u64, AdminOutcome)>,
     /// Snapshots that this node needs and a peer offers: the peer, and the last entry that the snapshot covers. The peer is the leader, or any node
     /// that answers a repair request. An offer is repeated until this node has caught up.
-    pub offers: Vec<(NodeId, EntryId)>,
+    pub snapshot_offers: Vec<(NodeId, EntryId)>,
     /// The last entry of a received snapshot that this node does not install, because the snapshot is not needed or not valid.
     pub refused_snapshot: Option<EntryId>,
     /// Whether the caller should take a new snapshot soon: a peer has lost its snapshot, and this node's snapshot is too old to replace it.
     pub snapshot_wanted: bool,
     /// Events for logging and metrics. The caller may ignore them.
-    pub facts: Vec<Fact>,
+    pub events: Vec<RaftEvent>,
 }
 
 /// A write, and the messages that wait for it.
@@ -161,9 +161,9 @@ pub struct Ready {
 pub struct Write {
     /// The number of this write, one higher than that of the write before.
     pub number: WriteNumber,
-    /// Whether this is the first write after the core received [`Input::NoRoom`] (disk full). The caller must drop all earlier writes that are still
+    /// Whether this is the first write after the core received [`Input::DiskFull`] (disk full). The caller must drop all earlier writes that are still
     /// pending.
-    pub after_refusal: bool,
+    pub after_disk_full: bool,
     /// Term and vote, if they changed.
     pub hard_state: Option<HardState>,
     /// A received snapshot to install before `entries` are appended. If the log holds the last entry of the snapshot, the entries after it stay,
@@ -230,7 +230,7 @@ pub struct Fetch {
     /// The peer that needs the entries.
     pub peer: NodeId,
     /// Why the peer needs entries from the log. The purpose decides which `Input` the caller must use to deliver the entries that it has read.
-    pub purpose: FetchFor,
+    pub purpose: FetchKind,
     /// The index of the first entry to read.
     pub from: Index,
     /// The index of the last entry to read, unless `max_bytes` is reached earlier.
@@ -241,7 +241,7 @@ pub struct Fetch {
 
 /// Why a peer needs entries from the log.
 #[derive(Copy, Clone, PartialEq, Eq, Hash, Debug)]
-pub enum FetchFor {
+pub enum FetchKind {
     /// The peer needs entries that the leader no longer has in memory. The answer is [`Input::Fetched`].
     Append,
     /// The peer has lost entries, or is a candidate that needs more entries to become the leader. The caller reads the entries from disk and passes
@@ -258,7 +258,7 @@ pub enum Refusal {
         leader: Option<NodeId>,
     },
     /// This node is handing over the leadership. Within an election timeout another node leads, or this node takes proposals again.
-    HandingOver,
+    TransferInProgress,
     /// The disk of this node is full, so it gives up the leadership.
     DiskFull,
     /// The leader has reached a limit: too many bytes wait to be committed or applied, or too many reads wait.
@@ -269,7 +269,7 @@ pub enum Refusal {
 
 /// How a request of an operator ended: a transfer of the leadership, or a change of the members.
 #[derive(Clone, PartialEq, Eq, Hash, Debug)]
-pub enum ClusterEnd {
+pub enum AdminOutcome {
     /// The request succeeded: the membership change is committed, or the target of the transfer already leads. A node that was added as a
     /// voter starts as a learner, and is promoted automatically.
     Done {
@@ -277,12 +277,12 @@ pub enum ClusterEnd {
         node: Option<NodeId>,
     },
     /// This node has stopped leading during a transfer. Most likely the successor leads, or will lead in a moment.
-    HandedOver {
+    Transferred {
         /// The term that this node led.
         from: Term,
     },
     /// This node lost the leadership during a membership change. If the next leader has the change in its log, that leader completes the change.
     LeadershipLost,
     /// The request was refused for this reason. Nothing was changed.
-    Refused(ClusterRefusal),
+    Refused(AdminRefusal),
 }

@@ -1,7 +1,7 @@
 //! The seeded generator that spreads election timeouts (thesis 3.4): SplitMix64 fills the state of xoshiro256** (Blackman and Vigna 2018).
 //! It is implemented here so that a seed gives the same run on every platform and in every version.
 
-use crate::config::SEED_WITHOUT_CHANCE;
+use crate::config::NO_JITTER_SEED;
 
 /// A seeded pseudo-random number generator. It is not cryptographically secure.
 #[derive(Clone, PartialEq, Eq, Hash, Debug)]
@@ -10,9 +10,9 @@ pub(crate) struct Rng {
 }
 
 impl Rng {
-    /// A generator with this seed. With [`SEED_WITHOUT_CHANCE`] it always gives 0.
+    /// A generator with this seed. With [`NO_JITTER_SEED`] it always gives 0.
     pub(crate) fn new(seed: u64) -> Rng {
-        if seed == SEED_WITHOUT_CHANCE {
+        if seed == NO_JITTER_SEED {
             return Rng { state: [0; 4] };
         }
         let mut sum = seed;

@@ -2,11 +2,11 @@
 
 use std::collections::BTreeMap;
 
-use crate::election::leader_health::Watch;
+use crate::election::leader_health::LeaderHealth;
 use crate::election::transfer::Transfer;
 use crate::log::time::Clocks;
 use crate::read::lease::Lease;
-use crate::read::read_index::Reads;
+use crate::read::read_index::ReadQueue;
 use crate::replication::progress::Progress;
 use crate::status::Role;
 use crate::types::{Index, NodeId};
@@ -46,15 +46,15 @@ pub(crate) struct Leader {
     /// The newest heartbeat round. Rises within the term and starts at 0.
     pub(crate) round: u64,
     /// Reads that wait for a heartbeat round.
-    pub(crate) reads: Reads,
+    pub(crate) reads: ReadQueue,
     /// The index of the no-op that began the term. Once it is committed, this leader knows the newest commit index (thesis 6.4).
-    pub(crate) term_first: Index,
+    pub(crate) term_start_index: Index,
     /// The leadership transfer that is under way.
     pub(crate) transfer: Option<Transfer>,
     /// The request for the membership change in progress: the number that identifies its caller, and the added node, if any.
-    pub(crate) asker: Option<(u64, Option<NodeId>)>,
+    pub(crate) pending_change: Option<(u64, Option<NodeId>)>,
     /// The measurements by which this leader decides whether another node should lead.
-    pub(crate) watch: Watch,
+    pub(crate) health: LeaderHealth,
     /// The wall clocks of the members.
     pub(crate) clocks: Clocks,
     /// The cluster uptime in the last entry before this term, in milliseconds. The uptime of new entries counts on from it.

@@ -3,7 +3,7 @@
 use std::fmt;
 
 use crate::types::level::Level;
-use crate::types::message::Standing;
+use crate::types::message::PeerHealth;
 use crate::types::{EntryId, Index, NodeId, Term};
 
 /// The role of a node (thesis figure 3.3, and 9.6 for the pre-candidate).
@@ -61,14 +61,14 @@ pub struct Status {
     /// How many bytes of recent entries the node holds in memory.
     pub window_bytes: usize,
     /// How fit the node is to lead: its priority, disk latency and health.
-    pub standing: Standing,
+    pub health: PeerHealth,
     /// How many log entries are damaged and not yet repaired. The node does not stand for election until all are repaired.
-    pub damaged_len: u64,
+    pub damaged_entries: u64,
     /// Whether the snapshot that covered the compacted entries is lost. The node applies nothing until a peer has sent a snapshot.
-    pub state_lost: bool,
+    pub snapshot_lost: bool,
     /// Whether the node's data directory is an older copy. Such a node does not count in quorums. It does not vote, except for the other voter in a
     /// cluster of two voters. This flag stays true until the node has caught up and has cleared the flag on disk.
-    pub behind: bool,
+    pub rolled_back: bool,
     /// The leader's view of each peer, ordered by id. Empty unless this node leads.
     pub peers: Vec<PeerStatus>,
     /// The remaining time of the leader's read lease in microseconds, as of its last turn; `None` without a lease.
@@ -120,13 +120,13 @@ impl fmt::Display for Status {
         if let Some(leader) = self.leader.filter(|leader| *leader != self.node) {
             write!(f, "  of {leader}")?;
         }
-        if self.damaged_len > 0 {
-            write!(f, "  damaged {}", self.damaged_len)?;
+        if self.damaged_entries > 0 {
+            write!(f, "  damaged {}", self.damaged_entries)?;
         }
-        if self.state_lost {
+        if self.snapshot_lost {
             write!(f, "  state lost")?;
         }
-        if self.behind {
+        if self.rolled_back {
             write!(f, "  behind")?;
         }
         if self.paused { write!(f, "  disk full") } else { Ok(()) }

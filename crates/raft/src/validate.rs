@@ -32,10 +32,10 @@ impl Raft {
                     .or_else(|| exceeds.then_some("the term of a snapshot exceeds the sender's"))
                     .or_else(|| self.refute_log(term, *last, &[]))
             }
-            Message::Heartbeat { held, seal, .. } => {
-                self.refute_leader(from, term).or_else(|| self.refute_held(term, *held, *seal))
+            Message::Heartbeat { last_acked, mac, .. } => {
+                self.refute_leader(from, term).or_else(|| self.refute_held(term, *last_acked, *mac))
             }
-            Message::Donation { prev, entries } => refute_entries(term, *prev, entries),
+            Message::VoteCatchUp { prev, entries } => refute_entries(term, *prev, entries),
             Message::AppendResponse { .. }
             | Message::AppendRejected { .. }
             | Message::HeartbeatResponse { .. } => self.refute_answer(term, message),
@@ -54,17 +54,17 @@ impl Raft {
     /// Whether this node accepts messages from the node `from`. Known ids and the current leader are always accepted. An id above all known ids may
     /// belong to a new member, or to a node outside the cluster. It is accepted only while this node hears no leader, because a new member may be the
     /// only node that can win an election.
-    pub fn listens_to(&self, from: NodeId) -> bool {
+    pub fn accepts_messages_from(&self, from: NodeId) -> bool {
         let Some((_, membership)) = self.newest_membership() else { return true };
         let is_known = membership.is_voter(from) || !membership.is_unused(from);
-        is_known || !self.hears_leader() || self.leader() == Some(from)
+        is_known || !self.has_live_leader() || self.leader() == Some(from)
     }
 
     /// The highest term that this node accepts in a message, so that a hostile member cannot use up all terms. The limit depends only on the wall
     /// clock, so all nodes agree on it, even after downtime. It grows with time, so new elections always become possible again.
     pub(crate) fn max_term(&self) -> Term {
         let by_time = (self.wall_ms / 1_000).saturating_mul(MAX_TERMS_PER_SECOND);
-        Term(by_time.clamp(TERM_MAX_WITHOUT_CLOCK, TERM_MAX_EVER))
+        Term(by_time.clamp(MIN_TERM_LIMIT, MAX_TERM_LIMIT))
     }
 
     /// Refuses a sender that acts as the leader of the current term, if this node already knows another leader of that term.
@@ -104,7 +104,7 @@ impl Raft {
     fn refute_memberships(&self, agreed: Index, new: &[Entry]) -> Option<&'static str> {
         let known = self.log.memberships.iter().rev().find(|(index, _)| *index <= agreed);
         let (index, mut before) = known.map(|(index, membership)| (*index, membership))?;
-        if self.log.damage.has_hole_between(index, agreed.next()) {
+        if self.log.damage.has_damage_between(index, agreed.next()) {
             // The previous membership may be in a damaged entry, so the new memberships cannot be checked.
             return None;
         }
@@ -177,6 +177,6 @@ fn refute_entries(term: Term, prev: EntryId, entries: &[Entry]) -> Option<&'stat
 const MAX_TERMS_PER_SECOND: u64 = 1 << 29;
 /// A node refuses terms above a limit that grows with the wall clock (see `max_term`). This is the minimum of that limit. It applies if the time is
 /// unknown or close to 1970.
-const TERM_MAX_WITHOUT_CLOCK: u64 = 1 << 40;
+const MIN_TERM_LIMIT: u64 = 1 << 40;
 /// A node never accepts a term above this value, even if its wall clock is far ahead (see `max_term`). This keeps terms within the codec's range.
-const TERM_MAX_EVER: u64 = 1 << 61;
+const MAX_TERM_LIMIT: u64 = 1 << 61;

@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 use quorate_raft::entry::Entry;
-use quorate_raft::ready::{Fact, Write};
+use quorate_raft::ready::{RaftEvent, Write};
 use quorate_raft::types::{EntryId, Index, NodeId, Term};
 
 use crate::admin::AdminResult;
@@ -127,9 +127,9 @@ pub enum Effect {
     },
     /// The recorded steps of a proposal with a trace context, for distributed tracing. The runtime may drop them.
     Traced(Box<LeaderTrace>),
-    /// An event that the runtime logs. Two facts also need an action: after `Fact::Members` the runtime connects to the new members, and after
-    /// `Fact::Ignored` it closes the connection of the peer that sent the ignored message.
-    Fact(Fact),
+    /// An event that the runtime logs. Two facts also need an action: after `RaftEvent::MembershipChanged` the runtime connects to the new members, and after
+    /// `RaftEvent::InvalidMessage` it closes the connection of the peer that sent the ignored message.
+    RaftEvent(RaftEvent),
 }
 
 /// Committed entries, and the callers that wait for them.

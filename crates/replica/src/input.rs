@@ -3,7 +3,7 @@
 use bytes::Bytes;
 use quorate_raft::entry::Entry;
 use quorate_raft::level::Level;
-use quorate_raft::snapshot::{SnapshotMeta, SnapshotName};
+use quorate_raft::snapshot::{SnapshotId, SnapshotMeta};
 use quorate_raft::types::{EntryId, Index, NodeId, WriteNumber};
 
 use crate::admin::AdminRequest;
@@ -30,7 +30,7 @@ pub enum Chunk {
     /// The requested chunk of the snapshot was read successfully.
     Found {
         /// The snapshot that the chunk belongs to.
-        name: SnapshotName,
+        name: SnapshotId,
         /// The position of the chunk within the snapshot, counted from 0.
         chunk: u64,
         /// The content of the snapshot chunk.
@@ -76,8 +76,8 @@ pub enum Input {
     },
     /// All log writes up to the given write number are durable.
     Persisted(WriteNumber),
-    /// The disk is full. The log write `from` and all later writes requested so far were discarded (`quorate_raft::ready::Input::NoRoom`).
-    NoRoom {
+    /// The disk is full. The log write `from` and all later writes requested so far were discarded (`quorate_raft::ready::Input::DiskFull`).
+    DiskFull {
         /// The number of the first log write that was discarded because the disk is full.
         from: WriteNumber,
     },
@@ -106,7 +106,7 @@ pub enum Input {
     /// A snapshot of this node is durable. At startup, the runtime also reports the snapshot that it found on disk with this input.
     SnapshotTaken {
         /// Identifies the snapshot by its last entry, size and checksum.
-        name: SnapshotName,
+        name: SnapshotId,
     },
     /// The snapshot of this node could not be written: the disk is full, or the state machine returned an error. Nothing has changed.
     SnapshotFailed,
@@ -132,7 +132,7 @@ pub enum Input {
     /// A chunk of the snapshot that this node fetches was stored.
     ChunkStored {
         /// The name of the snapshot, from its first chunk.
-        name: SnapshotName,
+        name: SnapshotId,
         /// The number of the first snapshot chunk that is not stored yet.
         next: u64,
         /// The total number of chunks of the snapshot.

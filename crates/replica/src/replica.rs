@@ -10,7 +10,7 @@ use std::fmt;
 use quorate_raft::entry::Entry;
 use quorate_raft::level::Level;
 use quorate_raft::raft::Raft;
-use quorate_raft::ready::{self, Fact, FetchFor, Ready, Refusal};
+use quorate_raft::ready::{self, FetchKind, RaftEvent, Ready, Refusal};
 use quorate_raft::status::Role;
 use quorate_raft::types::{Index, NodeId, Term};
 
@@ -164,7 +164,7 @@ impl Replica {
     pub fn begin_turn(&mut self, now: Now) {
         assert!(now.monotonic_us >= self.now.monotonic_us, "the monotonic clock never falls");
         self.now = now;
-        self.raft.tell_wall(now.wall_ms);
+        self.raft.set_wall_clock(now.wall_ms);
         self.raft.step(ready::Input::Clock { monotonic_us: now.monotonic_us });
     }
 
@@ -178,7 +178,7 @@ impl Replica {
             }
             Input::Read { ticket } => self.on_read(Origin::Local(ticket)),
             Input::Persisted(number) => self.raft.step(ready::Input::Persisted(number)),
-            Input::NoRoom { from } => self.raft.step(ready::Input::NoRoom { from }),
+            Input::DiskFull { from } => self.raft.step(ready::Input::DiskFull { from }),
             Input::Applied { through, forwarded, unknown_sessions, checksums, level, wake_at_ms } => {
                 assert!(level.includes(self.level), "the feature level never falls");
                 self.level = level;
@@ -359,12 +359,12 @@ impl Replica {
     /// Catching up with the leader clears the mark. So if step 2 always required the mark, the node could repeat step 1 forever.
     fn on_stale_start(&mut self, peer: NodeId, known: u64) {
         let accepted = self.accepted_by.get(&peer).copied();
-        let has_caught_up = !self.raft.is_behind() && known <= self.marked_for;
+        let has_caught_up = !self.raft.is_rolled_back() && known <= self.marked_for;
         if accepted.is_some_and(|accepted| accepted > known) {
             // The refusal is outdated: the peer has since accepted this node with a higher start number.
-        } else if !self.raft.is_behind_durably() && !has_caught_up {
+        } else if !self.raft.is_durably_rolled_back() && !has_caught_up {
             self.marked_for = self.marked_for.max(known);
-            self.raft.step(ready::Input::OlderCopy);
+            self.raft.step(ready::Input::RollbackDetected);
         } else if accepted.is_some() {
             self.effects.push(Effect::Superseded { by: peer });
         } else {
@@ -393,10 +393,10 @@ impl Replica {
 
     fn on_message(&mut self, from: NodeId, message: PeerMessage) {
         if let Some(reason) = self.validate_message(from, &message) {
-            self.effects.push(Effect::Fact(Fact::Ignored { from, reason }));
+            self.effects.push(Effect::RaftEvent(RaftEvent::InvalidMessage { from, reason }));
             return;
         }
-        if !self.raft.listens_to(from) {
+        if !self.raft.accepts_messages_from(from) {
             return;
         }
         match message {
@@ -468,10 +468,10 @@ impl Replica {
     /// Turns the protocol's output into effects. Messages that need no durable write are sent before the write, so that the disks of the peers
     /// work in parallel with this one (thesis 10.2.1).
     fn handle_ready(&mut self, ready: Ready) {
-        if !ready.send.is_empty() || ready.write.is_some() {
-            self.effects.reserve(ready.send.len() + EFFECTS_SPARE_LEN);
+        if !ready.messages.is_empty() || ready.write.is_some() {
+            self.effects.reserve(ready.messages.len() + EFFECTS_SPARE_LEN);
         }
-        for envelope in ready.send {
+        for envelope in ready.messages {
             self.send(envelope.to, PeerMessage::Raft(envelope));
         }
         if let Some(meta) = ready.write.as_ref().and_then(|write| write.install.as_ref()) {
@@ -480,7 +480,7 @@ impl Replica {
         if ready.refused_snapshot.is_some() {
             self.discard_snapshot();
         }
-        for (from, last) in ready.offers {
+        for (from, last) in ready.snapshot_offers {
             if !self.apply.is_installing_snapshot() && self.fetcher.on_offer(from, last, self.tick) {
                 self.metrics.snapshot_fetches += 1;
             }
@@ -490,8 +490,8 @@ impl Replica {
         for fetch in ready.fetches {
             self.effects.push(Effect::Fetch {
                 purpose: match fetch.purpose {
-                    FetchFor::Append => FetchPurpose::Peer(fetch.peer),
-                    FetchFor::Repair => FetchPurpose::Repair(fetch.peer),
+                    FetchKind::Append => FetchPurpose::Peer(fetch.peer),
+                    FetchKind::Repair => FetchPurpose::Repair(fetch.peer),
                 },
                 from: fetch.from,
                 through: fetch.through,
@@ -513,23 +513,23 @@ impl Replica {
         for (number, index) in ready.reads {
             self.metrics.reads_by_round += self.on_read_index(number, index, ready.read_ms);
         }
-        for (number, index) in ready.leased {
+        for (number, index) in ready.lease_reads {
             self.metrics.reads_by_lease += self.on_read_index(number, index, ready.read_ms);
         }
-        for (number, end) in ready.ended {
+        for (number, end) in ready.admin_outcomes {
             self.on_admin_finished(number, end);
         }
         self.apply.on_apply_through(ready.apply_through);
-        for fact in ready.facts {
-            if fact == Fact::Paused {
+        for fact in ready.events {
+            if fact == RaftEvent::WritesPaused {
                 // The disk is full: compact the log up to the last snapshot now, and request a new snapshot to compact more.
                 self.snapshot_policy.on_full();
                 self.compact_log();
             }
-            if let Fact::SteppedDown { reason, .. } = &fact {
+            if let RaftEvent::SteppedDown { reason, .. } = &fact {
                 *self.metrics.stepped_down.entry(reason).or_default() += 1;
             }
-            self.effects.push(Effect::Fact(fact));
+            self.effects.push(Effect::RaftEvent(fact));
         }
     }
 

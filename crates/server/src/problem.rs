@@ -2,7 +2,7 @@
 
 use axum_core::response::{IntoResponse, Response};
 use hyper::http::{HeaderValue, StatusCode, header};
-use quorate::{ClusterError, ClusterRefusal, ProposeError, ReadError, WasApplied};
+use quorate::{AdminRefusal, ClusterError, ProposeError, ReadError, WasApplied};
 use quorate_api::problem::{self, MEDIA_TYPE, Place, Problem, ProblemCode};
 use quorate_api::strict::json_fault;
 use quorate_api::text::plain_json;
@@ -260,29 +260,29 @@ fn applied(applied: WasApplied) -> problem::WasApplied {
 }
 
 /// The advice for the caller after a refused membership change or leadership transfer.
-fn refusal_hint(refusal: &ClusterRefusal) -> &'static str {
+fn refusal_hint(refusal: &AdminRefusal) -> &'static str {
     match refusal {
-        ClusterRefusal::NotLeader { .. }
-        | ClusterRefusal::NotYet
-        | ClusterRefusal::UnderWay
-        | ClusterRefusal::IdInvalid
-        | ClusterRefusal::IdUsed { .. }
-        | ClusterRefusal::AlreadyMember(_)
-        | ClusterRefusal::AddressUsed { .. }
-        | ClusterRefusal::AddressInvalid
-        | ClusterRefusal::NotMember(_)
-        | ClusterRefusal::LastVoter
-        | ClusterRefusal::TooMany
-        | ClusterRefusal::NoQuorum { .. } => "`GET /v1/cluster` lists the members",
-        ClusterRefusal::NotVoter(_) => "`GET /v1/cluster` lists the voters",
-        ClusterRefusal::TransferUnderWay { .. } => {
+        AdminRefusal::NotLeader { .. }
+        | AdminRefusal::LeaderNotReady
+        | AdminRefusal::ChangeInProgress
+        | AdminRefusal::InvalidId
+        | AdminRefusal::IdUsed { .. }
+        | AdminRefusal::AlreadyMember(_)
+        | AdminRefusal::AddressUsed { .. }
+        | AdminRefusal::InvalidAddress
+        | AdminRefusal::NotMember(_)
+        | AdminRefusal::LastVoter
+        | AdminRefusal::TooManyMembers
+        | AdminRefusal::NoQuorum { .. } => "`GET /v1/cluster` lists the members",
+        AdminRefusal::NotVoter(_) => "`GET /v1/cluster` lists the voters",
+        AdminRefusal::TransferInProgress { .. } => {
             "the transfer ends within an election timeout: try again then"
         }
-        ClusterRefusal::NobodyElse => {
+        AdminRefusal::NoSuccessor => {
             "bring another node back first: `GET /v1/cluster` shows which are reached"
         }
-        ClusterRefusal::LevelTooLow { .. } => "start it with the version that the members run",
-        ClusterRefusal::NotTakenOver { .. } => {
+        AdminRefusal::LevelTooLow { .. } => "start it with the version that the members run",
+        AdminRefusal::TransferTimedOut { .. } => {
             "see with `GET /v1/cluster` whether it runs and how far it is behind, or choose another one"
         }
     }
@@ -295,7 +295,7 @@ const RETRY_SAME_ID: &str = "it may have been applied: send it again with the sa
 mod tests {
     use std::fmt::Debug;
 
-    use quorate::{ClusterError, ClusterRefusal, ProposeError, ReadError};
+    use quorate::{AdminRefusal, ClusterError, ProposeError, ReadError};
 
     use super::Failure;
 
@@ -349,7 +349,7 @@ mod tests {
             ClusterError::NoLeader { leader: None },
             ClusterError::Overloaded,
             ClusterError::Removed,
-            ClusterError::Refused(ClusterRefusal::NobodyElse),
+            ClusterError::Refused(AdminRefusal::NoSuccessor),
             ClusterError::Stopped { sent: false },
             ClusterError::TimedOut,
             ClusterError::Stopped { sent: true },

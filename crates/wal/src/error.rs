@@ -44,14 +44,14 @@ pub enum LogError {
         file: String,
     },
     /// A file is damaged: its bytes differ from the bytes that were written.
-    #[error("{file} is damaged at byte {offset}: {what}")]
+    #[error("{file} is damaged at byte {offset}: {reason}")]
     Corrupt {
         /// The file's name within the data directory.
         file: String,
         /// The offset in the file, in bytes.
         offset: u64,
         /// A description of the damage.
-        what: String,
+        reason: String,
     },
     /// The file was written by a newer version of Quorate.
     #[error(
@@ -69,12 +69,12 @@ pub enum LogError {
     #[error("{0}")]
     LevelTooNew(LevelTooNew),
     /// A snapshot is intact, but this binary cannot read the state in it: another release wrote it, or `restore` has a defect.
-    #[error("{file}: {what}; nothing is wrong with the disk")]
+    #[error("{file}: {reason}; nothing is wrong with the disk")]
     StateUnreadable {
         /// The file name of the snapshot.
         file: String,
         /// The error message of the state machine.
-        what: String,
+        reason: String,
     },
     /// Another process uses the data directory.
     #[error("the data directory is in use by another process: one directory belongs to one node")]
@@ -93,21 +93,21 @@ pub enum LogError {
         source: io::Error,
     },
     /// The directory or a file in it belongs to another cluster.
-    #[error("{file} belongs to cluster {found}, not to {wanted}: use the data directory of this cluster")]
-    OtherCluster {
+    #[error("{file} belongs to cluster {found}, not to {expected}: use the data directory of this cluster")]
+    ClusterMismatch {
         /// The file's name within the data directory.
         file: String,
         /// The cluster that the file names.
         found: ClusterId,
         /// The cluster id that the caller expected to find in the file.
-        wanted: ClusterId,
+        expected: ClusterId,
     },
     /// The cluster of this directory lost its quorum, and a new cluster was made from the remaining directories.
     #[error(
         "the cluster of this data directory was given up, and cluster {by} replaces it. A vote from this directory could revive the old \
              cluster: start this node with an empty data directory and `quorate server --join`"
     )]
-    GivenUp {
+    Tombstoned {
         /// The new cluster that has replaced the cluster of this data directory.
         by: ClusterId,
     },
@@ -115,7 +115,7 @@ pub enum LogError {
     #[error(
         "the data directory belongs to cluster {found}, which has another cluster token: correct the token, or use another data directory"
     )]
-    OtherToken {
+    TokenMismatch {
         /// The cluster that the directory belongs to.
         found: ClusterId,
     },
@@ -133,39 +133,39 @@ pub enum LogError {
     },
     /// The directory belongs to another node of the cluster.
     #[error(
-        "the data directory belongs to node {found}, not to {wanted}: correct the node id, or use the data directory of this node"
+        "the data directory belongs to node {found}, not to {expected}: correct the node id, or use the data directory of this node"
     )]
-    OtherNode {
+    NodeMismatch {
         /// The node id that is stored in the data directory.
         found: NodeId,
         /// The id of the node that tried to open the data directory.
-        wanted: NodeId,
+        expected: NodeId,
     },
     /// The incarnation of a peer differs from the recorded one: the peer runs on a different data directory.
     #[error(
-        "node {node} has a different data directory (incarnation {shown:032x}) than before ({known:032x})"
+        "node {node} has a different data directory (incarnation {presented:032x}) than before ({known:032x})"
     )]
-    OtherIncarnation {
+    IncarnationMismatch {
         /// The peer whose incarnation has changed.
         node: NodeId,
         /// The incarnation that this node has recorded for the peer.
         known: u128,
         /// The incarnation that the peer sent in its handshake.
-        shown: u128,
+        presented: u128,
     },
     /// A peer sent a `StartId` that is older than the one recorded for it. This means that a copy of the peer's data directory is in use.
     #[error(
         "node {node} shows start {} of its data directory, but start {} is known: the node runs on an older copy of the directory, or another \
              process runs on a copy",
-        shown.number, known.number
+        presented.number, known.number
     )]
-    OlderStart {
+    StaleStart {
         /// The peer that sent an outdated `StartId`.
         node: NodeId,
         /// The newest `StartId` that this node has recorded for the peer.
         known: StartId,
         /// The `StartId` that the peer sent in its handshake.
-        shown: StartId,
+        presented: StartId,
     },
     /// The file PEERS is full.
     #[error("the file PEERS is full: it holds {max} nodes")]
@@ -177,15 +177,15 @@ pub enum LogError {
 
 /// Damage that does not prevent opening the log.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub(crate) struct Note {
+pub(crate) struct Warning {
     pub(crate) file: String,
     pub(crate) offset: u64,
-    pub(crate) what: String,
+    pub(crate) reason: String,
 }
 
-impl fmt::Display for Note {
+impl fmt::Display for Warning {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{} at byte {}: {}", self.file, self.offset, self.what)
+        write!(f, "{} at byte {}: {}", self.file, self.offset, self.reason)
     }
 }
 
@@ -196,7 +196,7 @@ impl LogError {
     }
 
     /// The error for a failed `action` that needs disk space: [`LogError::Full`] if the disk is full, else `LogError::Io`.
-    pub(crate) fn of_growing(action: &'static str, file: &str, source: io::Error) -> LogError {
+    pub(crate) fn io_or_full(action: &'static str, file: &str, source: io::Error) -> LogError {
         if [io::ErrorKind::StorageFull, io::ErrorKind::QuotaExceeded].contains(&source.kind()) {
             return LogError::Full { file: file.to_owned(), bytes: 0 };
         }
@@ -204,7 +204,7 @@ impl LogError {
     }
 
     /// A [`LogError::Corrupt`] for damage at `offset` in `file`.
-    pub(crate) fn corrupt(file: &str, offset: u64, what: impl Into<String>) -> LogError {
-        LogError::Corrupt { file: file.to_owned(), offset, what: what.into() }
+    pub(crate) fn corrupt(file: &str, offset: u64, reason: impl Into<String>) -> LogError {
+        LogError::Corrupt { file: file.to_owned(), offset, reason: reason.into() }
     }
 }

@@ -20,16 +20,16 @@
 //! Reading order:
 //!
 //! - [`disk`]: the trait for disk access.
-//! - `record`, `segment`, [`spare`]: the files of the log.
+//! - `record`, `segment`, [`preallocated`]: the files of the log.
 //! - [`log`]: the writer.
 //! - `recovery`, `tail`, `salvage`: handling torn writes and damage.
-//! - `meeting`: choosing the snapshot from which a node starts.
+//! - `selection`: choosing the snapshot from which a node starts.
 //! - `manifest`: the file that records where the log begins.
 //! - `closed`: the proof of a clean shutdown.
 //! - `index`, [`read`]: reading entries from the disk.
 //! - [`snapshot_file`], [`snapshot_writer`], [`incoming`]: snapshots.
 //! - `compaction`, [`identity`], [`inspect`].
-//! - `founding`: creating a new cluster from the log of an old cluster or from a backup.
+//! - `plan`: creating a new cluster from the log of an old cluster or from a backup.
 
 pub mod disk;
 pub mod error;
@@ -43,15 +43,15 @@ mod tools;
 pub use disk::overlay::{Overlay, OverlayFile};
 pub use disk::real::RealDisk;
 pub use error::LogError;
-pub use log::preallocate::Spare;
+pub use log::preallocate::PreallocatedSegment;
 pub use log::read::ReadPlan;
-pub use log::{Content, Log};
+pub use log::{Log, WriteRequest};
 pub use meta::data_dir::DataDir;
-pub use meta::identity::{self, Identity, NodeRecord, PeerClaim, Wanted, owner_of};
-pub use meta::tombstone::GivenUp;
+pub use meta::identity::{self, Identity, NodeRecord, Owner, PeerIdentity, owner_of};
+pub use meta::tombstone::Tombstone;
 pub use recovery::open::LogOptions;
 pub use snapshot::file::{MAX_CHUNK_BYTES, SnapshotFile, SnapshotOptions, SnapshotReader};
-pub use snapshot::incoming::{self, Incoming};
+pub use snapshot::incoming::{self, IncomingSnapshot};
 pub use snapshot::writer::SnapshotWriter;
-pub use tools::bootstrap::{Founding, found, found_from_backup};
+pub use tools::bootstrap::{BootstrapPlan, bootstrap_from_backup, bootstrap_from_log};
 pub use tools::inspect;

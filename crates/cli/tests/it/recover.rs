@@ -127,7 +127,7 @@ fn a_survivor_becomes_a_new_cluster_with_all_that_it_held_and_the_old_one_never_
     made.check(0, &["out:of n1 alone", "err:recovered.toml"]);
     let again = quorate(&["recover", &n1, "--into", &new, "--give-up", &old]);
     assert_eq!(again.check(0, &[]).stdout, made.stdout, "the same call again changes nothing");
-    quorate(&["recover", &n1, "--into", &at("other"), "--give-up", &old]).check(1, &["err:GIVEN-UP"]);
+    quorate(&["recover", &n1, "--into", &at("other"), "--give-up", &old]).check(1, &["err:TOMBSTONE"]);
     quorate(&["recover", &n1]).check(0, &["out:given up", "err:given up already"]);
     // After the recovery, a node refuses to start with the old data directory.
     let zombie = ["server", "--join", "127.0.0.1:1", "--data-dir", &n1, "--listen-api", "127.0.0.1:0"];

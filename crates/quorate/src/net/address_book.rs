@@ -10,7 +10,7 @@ use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
 use quorate_raft::entry::Membership;
-use quorate_raft::membership::{MAX_ADDRESS_BYTES, MAX_MEMBERS_COUNT};
+use quorate_raft::membership::{MAX_ADDRESS_BYTES, MAX_MEMBERS};
 use quorate_raft::types::NodeId;
 use tokio::sync::watch;
 
@@ -134,7 +134,7 @@ impl Directory {
         let mut news = false;
         for (node, address) in members {
             let is_newer = membership.is_unused(node) && Some(node) != self.node;
-            let fits = self.introduced.len() < MAX_MEMBERS_COUNT
+            let fits = self.introduced.len() < MAX_MEMBERS
                 && !address.is_empty()
                 && address.len() <= MAX_ADDRESS_BYTES;
             if is_newer && fits && !self.introduced.contains_key(&node) {
@@ -142,7 +142,7 @@ impl Directory {
                 news = true;
             }
         }
-        assert!(self.introduced.len() <= MAX_MEMBERS_COUNT, "no more are kept than a cluster has");
+        assert!(self.introduced.len() <= MAX_MEMBERS, "no more are kept than a cluster has");
         news
     }
 
@@ -196,7 +196,7 @@ mod tests {
 
     #[test]
     fn a_node_that_joins_learns_from_whoever_dials_it_and_settings_come_first() {
-        let mut membership = Membership::of_voters([id(1), id(2)]);
+        let mut membership = Membership::from_voters([id(1), id(2)]);
         let settings = [(id(1), "one:1".to_owned()), (id(2), "two:1".to_owned())];
         let old = Directory::new(id(1), settings.into());
         membership.learners.insert(id(3));
@@ -219,7 +219,7 @@ mod tests {
 
     #[test]
     fn settings_beat_announcements_which_beat_hints_which_beat_the_log() {
-        let mut membership = Membership::of_voters([1, 2, 3].map(id));
+        let mut membership = Membership::from_voters([1, 2, 3].map(id));
         membership.addresses = [1, 2, 3].map(|node| (id(node), "log:1".to_owned())).into();
         let mut directory = Directory::new(id(1), [(id(2), "settings:1".to_owned())].into());
         let mut after = |change: &dyn Fn(&mut Directory, NodeId)| {

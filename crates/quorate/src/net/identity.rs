@@ -6,7 +6,7 @@ use std::sync::{Arc, Mutex, PoisonError};
 
 use quorate_raft::types::{NodeId, StartId};
 use quorate_transport::{Direction, PeerError, StorageIdentity};
-use quorate_wal::{Identity, LogError, PeerClaim, RealDisk};
+use quorate_wal::{Identity, LogError, PeerIdentity, RealDisk};
 
 use crate::error::StartError;
 use crate::net::peers::KnownMembers;
@@ -79,23 +79,23 @@ impl KnownPeers {
                 return Ok(());
             }
             let StorageIdentity { incarnation, start, behind } = shown;
-            identity.admit(peer, PeerClaim { incarnation, start, behind }, dialed)
+            identity.admit(peer, PeerIdentity { incarnation, start, rolled_back: behind }, dialed)
         });
         match admitted {
             Ok(()) => Ok(()),
-            Err(LogError::OtherIncarnation { known, .. }) => Err(PeerError::OtherIncarnation { known }),
+            Err(LogError::IncarnationMismatch { known, .. }) => Err(PeerError::OtherIncarnation { known }),
             Err(LogError::RetiredIncarnation { .. }) => Err(PeerError::RetiredIncarnation),
-            Err(LogError::OlderStart { known, .. }) => Err(PeerError::StaleStart { known }),
+            Err(LogError::StaleStart { known, .. }) => Err(PeerError::StaleStart { known }),
             Err(error) => Err(PeerError::CheckFailed(error.to_string())),
         }
     }
 
     /// Raises this node's start number (its count of starts) above `known`, the number that a peer remembers, and stores the new number on disk.
-    pub(crate) fn start_above(&self, known: u64) -> Result<(), StartError> {
+    pub(crate) fn raise_start_above(&self, known: u64) -> Result<(), StartError> {
         #[expect(clippy::cast_possible_truncation, reason = "any 64 of the random bits make a value")]
         let value = random_u128()? as u64;
-        let raised =
-            self.with_identity(|identity| identity.start_above(known, value).map(|()| identity.start()));
+        let raised = self
+            .with_identity(|identity| identity.raise_start_above(known, value).map(|()| identity.start()));
         *self.start.lock().unwrap_or_else(PoisonError::into_inner) =
             raised.map_err(|error| StartError::System {
                 what: "to write the file PEERS",

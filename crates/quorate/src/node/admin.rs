@@ -2,7 +2,7 @@
 //! calls.
 
 use quorate_raft::level::Level;
-use quorate_raft::membership::{Change, ClusterRefusal};
+use quorate_raft::membership::{AdminRefusal, Change};
 use quorate_raft::status::Role;
 use quorate_raft::types::NodeId;
 use quorate_replica::admin::{AdminRequest, AdminResult, ClusterError};
@@ -23,7 +23,7 @@ impl<S> Node<S> {
     pub async fn transfer_leadership(&self, to: Option<u64>) -> Result<u64, ClusterError> {
         let to = match to.map(NodeId::checked) {
             // Refuse a transfer to an invalid node id, such as 0.
-            Some(None) => return Err(ClusterError::Refused(ClusterRefusal::NobodyElse)),
+            Some(None) => return Err(ClusterError::Refused(AdminRefusal::NoSuccessor)),
             Some(Some(node)) => Some(node),
             None => None,
         };
@@ -148,5 +148,5 @@ const HAND_OVER_TIMEOUTS: u32 = 3;
 
 /// Checks an id. A node with an invalid id cannot be a member.
 fn known_id(id: u64) -> Result<NodeId, ClusterError> {
-    NodeId::checked(id).ok_or(ClusterError::Refused(ClusterRefusal::IdInvalid))
+    NodeId::checked(id).ok_or(ClusterError::Refused(AdminRefusal::InvalidId))
 }

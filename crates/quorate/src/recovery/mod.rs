@@ -17,9 +17,9 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use quorate_raft::entry::{Entry, HardState, Membership, Payload};
-use quorate_raft::membership::MAX_MEMBERS_COUNT;
+use quorate_raft::membership::MAX_MEMBERS;
 use quorate_raft::types::{ClusterId, EntryId, NodeId};
-use quorate_wal::{Founding, GivenUp, LogError, RealDisk, Wanted, found, owner_of};
+use quorate_wal::{BootstrapPlan, LogError, Owner, RealDisk, Tombstone, bootstrap_from_log, owner_of};
 
 use crate::config::Config;
 use crate::error::StartError;
@@ -107,21 +107,21 @@ impl Survey {
     }
 
     /// Writes the new cluster's data directory at the temporary path `beside`, from the old directory `best`.
-    fn write(&self, best: &Found, beside: &Path, mark: &GivenUp) -> Result<EntryId, RecoveryError> {
+    fn write(&self, best: &Found, beside: &Path, mark: &Tombstone) -> Result<EntryId, RecoveryError> {
         let before =
             LastEntry { id: best.stored.last, timestamp_ms: best.timestamp_ms, uptime_ms: best.uptime_ms };
         let membership = alone(mark.founder, &best.membership, self.id_highest());
         let founding = founding(mark, &before, membership, beside)?;
         let failed = |source| RecoveryError::Data { directory: beside.to_owned(), source };
         let disk = RealDisk::open(beside).map_err(failed)?;
-        found(&best.log, &best.stored, &disk, &founding).map_err(failed)?;
+        bootstrap_from_log(&best.log, &best.stored, &disk, &founding).map_err(failed)?;
         Ok(founding.entry.id)
     }
 
-    /// Completes a recovery. Writes the file GIVEN-UP into each surviving data directory of the old cluster, so that no node starts on it again. Then
+    /// Completes a recovery. Writes the file TOMBSTONE into each surviving data directory of the old cluster, so that no node starts on it again. Then
     /// renames the data directory of the new cluster to `into`.
-    fn finish(&self, into: &Path, beside: &Path, mark: GivenUp) -> Result<Recovered, RecoveryError> {
-        let owner = Wanted { cluster: mark.cluster, node: mark.founder };
+    fn finish(&self, into: &Path, beside: &Path, mark: Tombstone) -> Result<Recovered, RecoveryError> {
+        let owner = Owner { cluster: mark.cluster, node: mark.founder };
         let is_new = |directory: &Path| {
             directory.is_dir()
                 && RealDisk::read_only(directory)
@@ -131,7 +131,7 @@ impl Survey {
         let named = is_new(into);
         if !named && !is_new(beside) {
             let what = "does not hold the new cluster for which these directories were given up already: name the directory of that cluster, or \
-                        remove the file GIVEN-UP in each directory if that cluster was never created";
+                        remove the file TOMBSTONE in each directory if that cluster was never created";
             return Err(RecoveryError::Taken { directory: into.to_owned(), what });
         }
         for (directory, disk) in self.disks() {
@@ -160,19 +160,19 @@ struct LastEntry {
 
 /// Builds the initial data of the new cluster. Its first own entry holds the new membership, and directly follows the old cluster's last entry.
 fn founding(
-    mark: &GivenUp,
+    mark: &Tombstone,
     before: &LastEntry,
     membership: Membership,
     beside: &Path,
-) -> Result<Founding, RecoveryError> {
+) -> Result<BootstrapPlan, RecoveryError> {
     let (node, config) = (mark.founder, Config::default());
     // The new cluster starts with the term of the old cluster's last entry, plus one. Do not use the old cluster's highest known term: a hostile
     // member may have raised it to the maximum.
     let term = before.id.term.next();
-    Ok(Founding {
-        owner: Wanted { cluster: mark.cluster, node },
+    Ok(BootstrapPlan {
+        owner: Owner { cluster: mark.cluster, node },
         incarnation: random_u128().map_err(|error| system("generate an incarnation for", beside, &error))?,
-        hard_state: HardState { term, vote: Some(node), behind: false },
+        hard_state: HardState { term, vote: Some(node), rolled_back: false },
         entry: Entry {
             id: EntryId { term, index: before.id.index.next() },
             timestamp_ms: before.timestamp_ms,
@@ -187,10 +187,10 @@ fn founding(
 /// The membership of the new cluster: `node` is the only voter. The other members of `before` may join under their old ids, which their
 /// certificates name. That is safe because the cluster id is new. No other id up to `id_highest` is assigned again.
 fn alone(node: NodeId, before: &Membership, id_highest: u64) -> Membership {
-    let mut membership = Membership::of_voters([node]);
-    membership.id_given = id_highest;
+    let mut membership = Membership::from_voters([node]);
+    membership.max_used_id = id_highest;
     let old_ids = before.members().into_iter().chain(before.reserved_ids.iter().copied());
-    membership.reserved_ids = old_ids.filter(|id| *id != node).take(MAX_MEMBERS_COUNT).collect();
+    membership.reserved_ids = old_ids.filter(|id| *id != node).take(MAX_MEMBERS).collect();
     membership.addresses = before
         .addresses
         .iter()
@@ -201,9 +201,9 @@ fn alone(node: NodeId, before: &Membership, id_highest: u64) -> Membership {
 }
 
 /// The id and the token of a new cluster.
-fn new_cluster(founder: NodeId) -> Result<GivenUp, StartError> {
+fn new_cluster(founder: NodeId) -> Result<Tombstone, StartError> {
     let token = format!("recovered-{:032x}", random_u128()?);
-    Ok(GivenUp { cluster: ClusterId::new(token_hash(&token), random_u128()?), founder, token })
+    Ok(Tombstone { cluster: ClusterId::new(token_hash(&token), random_u128()?), founder, token })
 }
 
 /// The temporary name of the new directory. It is on the same file system, so that the final rename is atomic.

@@ -4,7 +4,7 @@ use std::path::Path;
 
 use quorate_raft::level::Level;
 use quorate_raft::types::{EntryId, NodeId};
-use quorate_wal::{LogError, RealDisk, SnapshotFile, found_from_backup};
+use quorate_wal::{LogError, RealDisk, SnapshotFile, bootstrap_from_backup};
 
 use super::{
     LastEntry, Recovered, RecoveryError, alone, beside, founding, give_name, make_room, new_cluster,
@@ -54,13 +54,13 @@ fn write(
     backup: SnapshotFile<RealDisk>,
     node: Option<NodeId>,
     beside: &Path,
-) -> Result<(quorate_wal::GivenUp, EntryId), RecoveryError> {
+) -> Result<(quorate_wal::Tombstone, EntryId), RecoveryError> {
     let meta = backup.meta();
     let node = node.or(meta.membership.voters.first().copied()).expect("a membership has a voter");
     let mark = new_cluster(node).map_err(|error| system("generate a cluster id for", beside, &error))?;
     let before = LastEntry { id: meta.last, timestamp_ms: meta.timestamp_ms, uptime_ms: meta.uptime_ms };
     // Do not copy the addresses from the backup: they belong to the old nodes, which may still run.
-    let mut membership = alone(node, &meta.membership, meta.membership.id_last());
+    let mut membership = alone(node, &meta.membership, meta.membership.highest_id());
     membership.addresses.clear();
     let founding = founding(&mark, &before, membership, beside)?;
     let failed = |source| {
@@ -70,6 +70,6 @@ fn write(
         RecoveryError::Data { directory: beside.to_owned(), source }
     };
     let disk = RealDisk::open(beside).map_err(failed)?;
-    found_from_backup(backup, &disk, &founding).map_err(failed)?;
+    bootstrap_from_backup(backup, &disk, &founding).map_err(failed)?;
     Ok((mark, founding.entry.id))
 }

@@ -7,7 +7,7 @@ use quorate_raft::entry::{Entry, Membership};
 use quorate_raft::level::Level;
 use quorate_raft::stored::Stored;
 use quorate_raft::types::{ClusterId, EntryId, Index, NodeId, Term};
-use quorate_wal::{DataDir, GivenUp, Log, LogError, LogOptions, Overlay, RealDisk, owner_of};
+use quorate_wal::{DataDir, Log, LogError, LogOptions, Overlay, RealDisk, Tombstone, owner_of};
 
 /// The data directories of stopped nodes, each locked as long as this value lives.
 pub struct Survey {
@@ -35,7 +35,7 @@ pub struct Found {
     /// The cluster's uptime (its total time with a leader) as recorded in the last entry, in milliseconds.
     pub(super) uptime_ms: u64,
     /// The new cluster that replaces this directory's cluster, if an earlier recovery has already created one.
-    pub given_up: Option<GivenUp>,
+    pub given_up: Option<Tombstone>,
     pub(super) log: Log<Overlay<RealDisk>>,
     pub(super) stored: Stored,
     pub(super) disk: RealDisk,
@@ -99,9 +99,9 @@ impl Survey {
         whole.max_by_key(|found| (found.last(), std::cmp::Reverse(found.node)))
     }
 
-    /// Returns the content of the file GIVEN-UP from the first surveyed data directory that has this file, or `None`. An earlier recovery wrote the file
+    /// Returns the content of the file TOMBSTONE from the first surveyed data directory that has this file, or `None`. An earlier recovery wrote the file
     /// to record which new cluster replaces the old one. That recovery may be unfinished.
-    pub fn mark(&self) -> Option<&GivenUp> {
+    pub fn mark(&self) -> Option<&Tombstone> {
         self.found().find_map(|found| found.given_up.as_ref())
     }
 
@@ -116,13 +116,13 @@ impl Survey {
     pub(super) fn id_highest(&self) -> u64 {
         let known = self.found().flat_map(|found| &found.stored.memberships);
         let own = self.found().map(|found| found.node.get());
-        known.map(|(_, membership)| membership.id_last()).chain(own).max().unwrap_or_default()
+        known.map(|(_, membership)| membership.highest_id()).chain(own).max().unwrap_or_default()
     }
 }
 
 fn look(directory: &Path, max_level: Level) -> Result<Found, LogError> {
     let missing =
-        |what: &str| LogError::Corrupt { file: "NODE".to_owned(), offset: 0, what: what.to_owned() };
+        |what: &str| LogError::Corrupt { file: "NODE".to_owned(), offset: 0, reason: what.to_owned() };
     if !directory.is_dir() {
         return Err(missing("there is no such directory"));
     }
@@ -130,8 +130,8 @@ fn look(directory: &Path, max_level: Level) -> Result<Found, LogError> {
     let owner = owner_of(&disk)?.ok_or_else(|| missing("this is not the data directory of a node"))?;
     let overlay = Overlay::new(disk.clone());
     let dir = DataDir::open(overlay)?;
-    let given_up = GivenUp::read(&disk)?;
-    let options = LogOptions { opens_damaged: true, max_level, ..LogOptions::new(owner.cluster, None) };
+    let given_up = Tombstone::read(&disk)?;
+    let options = LogOptions { allow_damage: true, max_level, ..LogOptions::new(owner.cluster, None) };
     let (log, stored) = Log::open(dir, options)?;
     let newest = stored.memberships.last();
     let membership = newest.map_or_else(Arc::default, |(_, membership)| Arc::clone(membership));

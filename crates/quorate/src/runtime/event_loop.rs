@@ -11,7 +11,7 @@ use std::time::{Duration, Instant};
 
 use quorate_raft::entry::Membership;
 use quorate_raft::quorum;
-use quorate_raft::ready::Fact;
+use quorate_raft::ready::RaftEvent;
 use quorate_raft::types::NodeId;
 use quorate_replica::admin::AdminResult;
 use quorate_replica::apply::Divergence;
@@ -112,7 +112,7 @@ impl Loop {
             self.tick();
             let mut changed = false;
             for effect in self.replica.drain() {
-                changed |= matches!(effect, Effect::Fact(_));
+                changed |= matches!(effect, Effect::RaftEvent(_));
                 self.execute(effect)?;
             }
             self.inbox_budget.end_turn(command_bytes, self.replica.pending_bytes());
@@ -313,15 +313,15 @@ impl Loop {
             Effect::RaiseStartNumber { known } => {
                 // Writing the new start number blocks the main loop. That is acceptable: it happens once, after the data
                 // directory was restored from an older copy, and before this node serves callers.
-                if let Err(error) = self.known_peers.start_above(known) {
+                if let Err(error) = self.known_peers.raise_start_above(known) {
                     tracing::error!(%error, "cannot write the new start number of this node, retrying");
                 }
             }
             Effect::Superseded { by } => return Err(NodeError::Superseded { by: by.get() }),
             Effect::Traced(traced) => self.report_trace(*traced),
-            Effect::Fact(Fact::Ignored { from, reason }) => self.refuse(from, reason),
-            Effect::Fact(fact) => {
-                if let Fact::Members { members, .. } = &fact {
+            Effect::RaftEvent(RaftEvent::InvalidMessage { from, reason }) => self.refuse(from, reason),
+            Effect::RaftEvent(fact) => {
+                if let RaftEvent::MembershipChanged { members, .. } = &fact {
                     self.link(members);
                 }
                 self.tell(&fact);
@@ -382,26 +382,30 @@ impl Loop {
         let _ = self.take_caller(ticket).send(answered);
     }
 
-    fn tell(&self, fact: &Fact) {
+    fn tell(&self, fact: &RaftEvent) {
         let status = self.replica.raft().status();
         let (node, term) = (status.node.get(), status.term.0);
         match fact {
-            Fact::LeaderSuspected { leader } => tell_suspected(node, term, *leader),
-            Fact::PreCampaign(of) => tracing::debug!(node, term, of = of.0, "asks for pre-votes"),
-            Fact::Campaign(of) => tracing::info!(node, term, of = of.0, "starts an election"),
-            Fact::BecameLeader(of) => {
+            RaftEvent::LeaderSuspected { leader } => tell_suspected(node, term, *leader),
+            RaftEvent::PreVoteStarted(of) => tracing::debug!(node, term, of = of.0, "asks for pre-votes"),
+            RaftEvent::ElectionStarted(of) => tracing::info!(node, term, of = of.0, "starts an election"),
+            RaftEvent::BecameLeader(of) => {
                 tracing::info!(node, term = of.0, last = %status.last, "became the leader")
             }
-            Fact::SteppedDown { term, reason } => tracing::warn!(node, term = term.0, reason, "stepped down"),
-            Fact::Follows { term, leader } => {
+            RaftEvent::SteppedDown { term, reason } => {
+                tracing::warn!(node, term = term.0, reason, "stepped down")
+            }
+            RaftEvent::BecameFollower { term, leader } => {
                 tracing::info!(node, term = term.0, leader = leader.get(), "follows the leader")
             }
-            Fact::Members { index, members } => tell_members(node, index.0, members),
-            Fact::HandsOver { to } => tracing::info!(node, term, to = to.get(), "hands its leadership over"),
-            Fact::Adopted { from, through } => {
+            RaftEvent::MembershipChanged { index, members } => tell_members(node, index.0, members),
+            RaftEvent::TransferStarted { to } => {
+                tracing::info!(node, term, to = to.get(), "hands its leadership over")
+            }
+            RaftEvent::CaughtUpFromVoter { from, through } => {
                 tracing::info!(node, term, from = from.get(), through = %through, "received the entries that its log lacked");
             }
-            Fact::GivesWay { to, reason } => {
+            RaftEvent::AutoTransferStarted { to, reason } => {
                 tracing::warn!(
                     node,
                     term,
@@ -410,11 +414,11 @@ impl Loop {
                     "hands the leadership over to a healthier node"
                 );
             }
-            Fact::LeaseGivenUp => {
+            RaftEvent::LeaseReleased => {
                 tracing::debug!(node, term, "gives up its lease to hand the leadership over")
             }
-            Fact::VoteWithheld { from, after_start } => tell_withheld(node, *from, *after_start),
-            Fact::LeadsOn { to } => {
+            RaftEvent::VoteWithheld { from, after_start } => tell_withheld(node, *from, *after_start),
+            RaftEvent::TransferAborted { to } => {
                 tracing::warn!(
                     node,
                     term,
@@ -422,28 +426,32 @@ impl Loop {
                     "remains the leader: the other node has not taken over"
                 );
             }
-            Fact::Installed { last } => {
+            RaftEvent::SnapshotInstalled { last } => {
                 tracing::info!(node, term, last = %last, "installed a peer's snapshot");
             }
-            Fact::Paused | Fact::Resumed => tell_room(node, term, *fact == Fact::Resumed),
-            Fact::Truncated { from } => {
+            RaftEvent::WritesPaused | RaftEvent::WritesResumed => {
+                tell_room(node, term, *fact == RaftEvent::WritesResumed)
+            }
+            RaftEvent::LogTruncated { from } => {
                 tracing::warn!(node, term, from = from.0, "replaced entries by those of the leader");
             }
-            Fact::Behind { last } => {
+            RaftEvent::RollbackDetected { last } => {
                 let what = "this node lacks data that it has acknowledged: its data directory is an older copy. It neither votes nor counts \
                             until the other voters have committed a new entry without it";
                 tracing::error!(node, term, last = %last, "{what}");
             }
-            Fact::CaughtUp { through } => {
+            RaftEvent::Rejoined { through } => {
                 tracing::info!(node, term, through = %through, "caught up: this node counts as a member");
             }
-            Fact::Damaged { .. }
-            | Fact::StateLost { .. }
-            | Fact::CommittedElsewhere { .. }
-            | Fact::Repaired { .. }
-            | Fact::Whole => tell_damage(node, term, fact),
-            Fact::Clock { node: whose, by_ms, is_off } => tell_clock(node, whose.get(), *by_ms, *is_off),
-            Fact::Ignored { .. } => unreachable!("it closes a connection, which is told there"),
+            RaftEvent::DamageDetected { .. }
+            | RaftEvent::SnapshotLost { .. }
+            | RaftEvent::CommitInferred { .. }
+            | RaftEvent::EntriesRepaired { .. }
+            | RaftEvent::RepairCompleted => tell_damage(node, term, fact),
+            RaftEvent::ClockSkew { node: whose, skew_ms: by_ms, exceeds_limit: is_off } => {
+                tell_clock(node, whose.get(), *by_ms, *is_off)
+            }
+            RaftEvent::InvalidMessage { .. } => unreachable!("it closes a connection, which is told there"),
         }
     }
 
@@ -462,7 +470,7 @@ impl Loop {
             self.fsyncs.mark(now, || self.metrics.fsync.read());
             self.commits.mark(now, || self.replica.status().metrics.commit_latency_us);
             self.notice_refusals();
-            let behind = self.replica.raft().is_behind();
+            let behind = self.replica.raft().is_rolled_back();
             if self.known_peers.set_behind(behind) && !behind {
                 // Peers retire this node's previous incarnation only when a handshake says that the new one has caught up.
                 self.peers.reconnect_bulk();
@@ -625,24 +633,24 @@ impl Clock {
 
 /// Logs the loss of entries or of the snapshot on this node's disk, and their repair with data from peers.
 #[expect(clippy::wildcard_enum_match_arm, reason = "only facts of this kind come here")]
-fn tell_damage(node: u64, term: u64, fact: &Fact) {
+fn tell_damage(node: u64, term: u64, fact: &RaftEvent) {
     match fact {
-        Fact::Damaged { entries, first, last } => {
+        RaftEvent::DamageDetected { entries, first, last } => {
             let what = "the disk has lost entries: this node asks its peers for them, and does not lead until it has them";
             tracing::error!(node, term, entries, first = %first, last = %last, "{what}");
         }
-        Fact::StateLost { behind } => {
+        RaftEvent::SnapshotLost { base: behind } => {
             let what = "the disk has lost the snapshot: this node asks its peers for one, and does not lead until it has one";
             tracing::error!(node, term, behind = %behind, "{what}");
         }
-        Fact::CommittedElsewhere { last, by } => {
+        RaftEvent::CommitInferred { last, by } => {
             let what = "a node that has lost its snapshot has reported that these entries are committed";
             tracing::info!(node, term, last = %last, by = by.get(), "{what}");
         }
-        Fact::Repaired { entries, from } => {
+        RaftEvent::EntriesRepaired { entries, from } => {
             tracing::info!(node, term, entries, from = from.get(), "received lost entries from a peer");
         }
-        Fact::Whole => tracing::warn!(node, term, "all lost data was repaired"),
+        RaftEvent::RepairCompleted => tracing::warn!(node, term, "all lost data was repaired"),
         _ => {}
     }
 }

@@ -11,7 +11,7 @@ use quorate_raft::config::Config as RaftConfig;
 use quorate_raft::entry::HardState;
 use quorate_raft::level::Level;
 use quorate_raft::raft::Raft;
-use quorate_raft::snapshot::SnapshotName;
+use quorate_raft::snapshot::SnapshotId;
 use quorate_raft::stored::Stored;
 use quorate_raft::types::{ClusterId, GroupId, MAX_NODE_ID, NodeId};
 use quorate_replica::apply::{Applier, SkippedEntry};
@@ -28,7 +28,7 @@ use quorate_transport::{
     TransportConfig,
 };
 use quorate_wal::{
-    DataDir, Identity, Log, LogError, LogOptions, NodeRecord, RealDisk, SnapshotFile, SnapshotOptions, Wanted,
+    DataDir, Identity, Log, LogError, LogOptions, NodeRecord, Owner, RealDisk, SnapshotFile, SnapshotOptions,
 };
 use ring::digest::{SHA256, digest};
 use tokio::runtime::Handle;
@@ -189,7 +189,7 @@ impl<S: StateMachine> Wired<S> {
         let opened = record.bootstrap(&dir, &cluster).and_then(|()| {
             open_log(
                 dir,
-                Wanted { cluster: cluster.id, node: self.plan.node },
+                Owner { cluster: cluster.id, node: self.plan.node },
                 record.incarnation,
                 &self.main_loop.config,
                 self.shared.options.max_level,
@@ -197,10 +197,10 @@ impl<S: StateMachine> Wired<S> {
         });
         let (log, stored, identity) =
             opened.map_err(|error| NodeError::Bootstrap(self.plan.data_error(error).to_string()))?;
-        tracing::info!(node, cluster = %cluster.id, founder = !stored.hard_state.behind, "bootstrapped");
+        tracing::info!(node, cluster = %cluster.id, founder = !stored.hard_state.rolled_back, "bootstrapped");
         self.directory = DataDirState::Open(Box::new(log));
         self.shared.options.cluster = cluster.id;
-        self.main_loop.known_peers.attach(identity, stored.hard_state.behind);
+        self.main_loop.known_peers.attach(identity, stored.hard_state.rolled_back);
         self.main_loop.replica.on_bootstrapped(Raft::new(self.raft.clone(), stored));
         bootstrap.with(Bootstrap::on_persisted);
         let membership = self.main_loop.replica.raft().membership();
@@ -216,7 +216,7 @@ impl<S: StateMachine> Wired<S> {
     fn start(self) -> Result<Watched, StartError> {
         let Wired { plan, main_loop, directory, applier, shared, shutdown, .. } = self;
         let DataDirState::Open(log) = directory else { unreachable!("a node starts after its bootstrap") };
-        if main_loop.replica.raft().is_behind() {
+        if main_loop.replica.raft().is_rolled_back() {
             tracing::info!(
                 node = plan.node.get(),
                 "this node is new or has lost data: it neither votes nor counts until the other voters have committed a new entry without it"
@@ -282,7 +282,7 @@ async fn wire<S: StateMachine>(
         engine: config.max_engine_level.unwrap_or(u16::MAX),
         machine: config.max_feature_level.unwrap_or(u16::MAX),
     };
-    let features = understood.or_lower(held);
+    let features = understood.pointwise_min(held);
     let mut applier = Applier::new(machine, understood, SessionLimits::default());
     applier.skip(skipped);
     let found = restore(&mut applier, &disk, &options).map_err(|source| plan.data_error(source))?;
@@ -422,7 +422,7 @@ fn restore<S: StateMachine>(
     applier: &mut Applier<S>,
     disk: &RealDisk,
     options: &SnapshotOptions,
-) -> Result<Option<SnapshotName>, LogError> {
+) -> Result<Option<SnapshotId>, LogError> {
     let Some(found) = SnapshotFile::newest(disk, options)? else { return Ok(None) };
     let (name, meta) = (found.name(), found.meta().clone());
     let restored = applier.restore(&meta, &mut found.into_reader());
@@ -449,8 +449,8 @@ fn check<S>(builder: &NodeBuilder<S>) -> Result<Plan, StartError> {
     if members.is_empty() {
         members.push((builder.id, ALONE.to_string()));
     }
-    if members.len() > MAX_MEMBERS_LEN {
-        return refuse(format!("{} members, the limit is {MAX_MEMBERS_LEN}", members.len()));
+    if members.len() > MAX_ENCODED_MEMBERS {
+        return refuse(format!("{} members, the limit is {MAX_ENCODED_MEMBERS}", members.len()));
     }
     members.sort();
     let mut voters = BTreeSet::new();
@@ -557,7 +557,7 @@ fn open(
         let cluster = match (plan.joins, &record.cluster) {
             (Some(cluster), _) => cluster,
             (None, Some(cluster)) if cluster.id.has_token(token) => cluster.id,
-            (None, Some(cluster)) => return Err(LogError::OtherToken { found: cluster.id }),
+            (None, Some(cluster)) => return Err(LogError::TokenMismatch { found: cluster.id }),
             (None, None) => {
                 let (incarnation, members) = (record.incarnation, plan.voters.clone());
                 let mut bootstrap =
@@ -566,7 +566,7 @@ fn open(
                     bootstrap.allow_forming();
                 }
                 let Some(cluster) = bootstrap.decision() else {
-                    let stored = Stored::of_entries(HardState::default(), Vec::new());
+                    let stored = Stored::from_entries(HardState::default(), Vec::new());
                     return Ok(Opened {
                         disk,
                         directory: DataDirState::Empty(dir, record),
@@ -579,10 +579,10 @@ fn open(
                 cluster.id
             }
         };
-        let (log, stored, identity) = open_log(dir, Wanted { cluster, node }, fresh, config, max_level)?;
+        let (log, stored, identity) = open_log(dir, Owner { cluster, node }, fresh, config, max_level)?;
         let (bootstrap, incarnation) =
             (Bootstrap::member(identity.cluster().clone()), identity.incarnation());
-        known_peers.attach(identity, stored.hard_state.behind);
+        known_peers.attach(identity, stored.hard_state.rolled_back);
         Ok(Opened { disk, directory: DataDirState::Open(Box::new(log)), stored, bootstrap, incarnation })
     };
     open().map_err(|source| plan.data_error(source))
@@ -591,7 +591,7 @@ fn open(
 /// Opens or creates the log of a node whose cluster is known. `fresh` is 128 random bits.
 fn open_log(
     dir: DataDir<RealDisk>,
-    wanted: Wanted,
+    wanted: Owner,
     fresh: u128,
     config: &Config,
     max_level: Level,
@@ -600,12 +600,12 @@ fn open_log(
     let options = LogOptions {
         segment_bytes: config.segment_bytes,
         max_window_bytes: config.max_window_bytes,
-        opens_damaged: true,
+        allow_damage: true,
         max_level,
         ..identity.log_options()
     };
     let (log, stored) = Log::open(dir, options)?;
-    for note in log.notes() {
+    for note in log.warnings() {
         tracing::warn!("damage: {note}");
     }
     Ok((log, stored, identity))
@@ -661,12 +661,12 @@ fn connect(
     inbox: &mpsc::Sender<Mail>,
     tasks: &TaskTracker,
     links: Handle,
-    seal_key: u128,
+    mac_key: u128,
 ) -> Box<Connect> {
     let (endpoint, inbox, tasks) = (Arc::clone(endpoint), inbox.clone(), tasks.clone());
     Box::new(move |peer, lane, address, stop| {
         let _runtime = links.enter();
-        let wrap = move |event| on_link_event(lane, event, seal_key);
+        let wrap = move |event| on_link_event(lane, event, mac_key);
         Link::start(Arc::clone(&endpoint), peer, lane, address, inbox.clone(), wrap, &tasks, stop)
     })
 }
@@ -674,7 +674,7 @@ fn connect(
 /// Converts an event of a peer link into an item for the main loop's inbox. A connect or disconnect may lose messages, so the Raft core must probe
 /// the peer. On the snapshot link both events are ignored, because lost snapshot chunks are requested again anyway.
 #[allow(clippy::needless_pass_by_value)] // The shape that the link wants.
-fn on_link_event(lane: Lane, event: LinkEvent, seal_key: u128) -> Mail {
+fn on_link_event(lane: Lane, event: LinkEvent, mac_key: u128) -> Mail {
     match event {
         LinkEvent::Up { .. } | LinkEvent::Down { .. } | LinkEvent::Unreachable { .. }
             if lane == Lane::Bulk =>
@@ -684,7 +684,7 @@ fn on_link_event(lane: Lane, event: LinkEvent, seal_key: u128) -> Mail {
         LinkEvent::Up { peer, start, .. } => Mail::Linked(peer, start),
         // The peer claims to know a later start of this node. A hostile peer could lie, so check that the start id was made
         // with this node's secret key.
-        LinkEvent::StaleStart { peer, known } if known.is_of(seal_key) => {
+        LinkEvent::StaleStart { peer, known } if known.is_signed_by(mac_key) => {
             Mail::Done(Input::StaleStart { peer, known: known.number })
         }
         LinkEvent::StaleStart { peer, .. } => {
@@ -709,7 +709,7 @@ fn replica_config(
     config: &Config,
     addresses: BTreeMap<NodeId, String>,
     features: Level,
-    seal_key: u128,
+    mac_key: u128,
 ) -> Result<(RaftConfig, ReplicaConfig), StartError> {
     let session = random_u128()?;
     #[allow(clippy::cast_possible_truncation)] // Any 64 of the random bits make a seed.
@@ -727,8 +727,8 @@ fn replica_config(
         max_command_bytes: config.max_command_bytes + MAX_ENVELOPE_BYTES,
         max_window_bytes: config.max_window_bytes,
         features,
-        seal_key,
-        greeting_ticks: config.ticks(config.election_timeout),
+        mac_key,
+        startup_grace_ticks: config.ticks(config.election_timeout),
         max_clock_skew_ms: u64::try_from(config.max_clock_skew.as_millis()).unwrap_or(u64::MAX),
         lease: config.lease(),
         ..RaftConfig::new(plan.node)
@@ -780,7 +780,7 @@ const SNAPSHOT_RETRY: Duration = Duration::from_secs(4);
 /// How long a snapshot is kept for a peer that has stopped requesting chunks: longer than a restart of the peer.
 const SNAPSHOT_PIN: Duration = Duration::from_secs(120);
 /// The largest number of members.
-const MAX_MEMBERS_LEN: usize = 31;
+const MAX_ENCODED_MEMBERS: usize = 31;
 /// How long the node waits before it retries a refused proposal or read. A random time of up to the same length is added.
 const RETRY_PAUSE: Duration = Duration::from_millis(20);
 

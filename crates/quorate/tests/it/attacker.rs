@@ -13,8 +13,8 @@ use quorate_raft::bootstrap::{Bootstrap, ClusterRecord};
 use quorate_raft::entry::{Entry, Payload};
 use quorate_raft::level::Level;
 use quorate_raft::membership::Change;
-use quorate_raft::message::{Envelope, Ground, Message, Standing};
-use quorate_raft::snapshot::SnapshotName;
+use quorate_raft::message::{CampaignReason, Envelope, Message, PeerHealth};
+use quorate_raft::snapshot::SnapshotId;
 use quorate_raft::types::{EntryId, GroupId, Index, MAX_NODE_ID, NodeId, StartId, Term};
 use quorate_replica::admin::AdminRequest;
 use quorate_replica::apply::StateChecksum;
@@ -24,7 +24,7 @@ use quorate_replica::request::{CommandEnvelope, CommandKind, RequestId};
 use quorate_replica::wire;
 use quorate_replica::wire::{ForwardResponse, PeerMessage};
 use quorate_transport::{Endpoint, Frame, Lane, Link, SendError, SharedBootstrap, TransportConfig};
-use quorate_wal::{DataDir, Identity, RealDisk, Wanted};
+use quorate_wal::{DataDir, Identity, Owner, RealDisk};
 use sha2::{Digest, Sha256};
 use tokio::sync::mpsc;
 use tokio_util::sync::CancellationToken;
@@ -95,7 +95,7 @@ fn message(chance: &mut Chance, known: Known) -> PeerMessage {
         5 => PeerMessage::StatusResponse { ticket, status: Bytes::copy_from_slice(&number.to_le_bytes()) },
         6 => PeerMessage::SnapshotChunkRequest { last, chunk: number },
         7 => {
-            let name = SnapshotName { last, bytes: number, check: 0 };
+            let name = SnapshotId { last, bytes: number, checksum: 0 };
             PeerMessage::SnapshotChunk { name, chunk: chance.number(1), bytes: Bytes::from(vec![7; 300_000]) }
         }
         8 if yes => PeerMessage::SnapshotGone { last },
@@ -149,12 +149,16 @@ fn raft_message(chance: &mut Chance, known: Known) -> Message {
         0 => Message::PreVoteRequest { last, two_voters: false },
         1 => Message::PreVoteResponse { granted: yes },
         2 => {
-            let grounds = [Ground::Silence, Ground::Operator, Ground::Leader { round: number >> 2 }];
+            let grounds = [
+                CampaignReason::ElectionTimeout,
+                CampaignReason::Operator,
+                CampaignReason::Transfer { round: number >> 2 },
+            ];
             let ground = grounds[usize::try_from(chance.below(3)).expect("it is small")];
-            Message::VoteRequest { last, ground, two_voters: false }
+            Message::VoteRequest { last, reason: ground, two_voters: false }
         }
         3 => Message::VoteResponse { granted: yes, wall_ms: number },
-        4 => Message::Donation { prev: last, entries },
+        4 => Message::VoteCatchUp { prev: last, entries },
         5 => Message::AppendRequest { prev: last, entries, commit: index },
         6 => Message::SnapshotOffer { last },
         7 => Message::AppendResponse { matched: index },
@@ -162,26 +166,26 @@ fn raft_message(chance: &mut Chance, known: Known) -> Message {
         9 => Message::Heartbeat {
             commit: index,
             round,
-            asks_promise: yes,
-            held: EntryId::new(number, number),
-            seal: 0,
-            loss: None,
+            requests_lease: yes,
+            last_acked: EntryId::new(number, number),
+            mac: 0,
+            rollback: None,
         },
         10 => {
-            let (standing, features) = (Standing::default(), Level::MAX);
+            let (standing, features) = (PeerHealth::default(), Level::MAX);
             Message::HeartbeatResponse {
                 round,
-                standing,
+                health: standing,
                 wall_ms: number,
                 features,
                 promise_us: number,
-                loss: number,
-                seal: 0,
+                rollback_id: number,
+                mac: 0,
             }
         }
         11 => {
             let wanted = (0..chance.below(600)).map(|_| last).collect();
-            Message::RepairRequest { wanted, state_behind: yes.then_some(other) }
+            Message::RepairRequest { wanted, lost_snapshot: yes.then_some(other) }
         }
         12 => Message::RepairResponse { entries, snapshot: last },
         _ => Message::TimeoutNow { round: number },
@@ -200,8 +204,8 @@ fn is_believed(message: &PeerMessage) -> bool {
         Message::AppendRequest { entries, commit, .. } => entries.len() == 1 || commit.0 > 1,
         Message::Heartbeat { commit, .. } => commit.0 > 1 && commit.0 < 1 << 32,
         Message::SnapshotOffer { last } => last.index.0 > 1,
-        Message::Donation { entries, .. } => entries.len() == 1,
-        Message::RepairRequest { state_behind, .. } => state_behind.is_some_and(|last| last.index.0 > 1),
+        Message::VoteCatchUp { entries, .. } => entries.len() == 1,
+        Message::RepairRequest { lost_snapshot, .. } => lost_snapshot.is_some_and(|last| last.index.0 > 1),
         Message::PreVoteRequest { .. }
         | Message::VoteRequest { .. }
         | Message::AppendRejected { .. }
@@ -251,7 +255,7 @@ pub(crate) fn stolen(directory: &Path) -> quorate_transport::Identity {
     let owner = quorate_wal::owner_of(&disk).expect("it can be read").expect("the node has been there");
     let dir = DataDir::open(disk).expect("the node is stopped");
     let (identity, _) = Identity::open_or_create(&dir, owner, 0).expect("it can be read");
-    let Wanted { cluster, node } = owner;
+    let Owner { cluster, node } = owner;
     quorate_transport::Identity {
         cluster,
         group: GroupId::default(),

@@ -152,7 +152,7 @@ async fn a_timer_that_became_due_since_the_backup_fires_at_once() {
     let dir = tempfile::tempdir().expect("a directory");
     let machine = Alarm { at_ms: Some(DUE_MS), fired_ms: Vec::new() };
     let mut applier = Applier::new(machine, Level::FIRST, SessionLimits::default());
-    let members = Membership::of_voters([3, 4].map(NodeId::new));
+    let members = Membership::from_voters([3, 4].map(NodeId::new));
     let entry = Entry {
         id: EntryId::new(1, 1),
         timestamp_ms: 1000,

@@ -159,7 +159,7 @@ async fn another_token_is_named_as_the_problem() {
     let nodes = with_a_word(&mut cluster).await;
     nodes[1].stop_at_once().await;
     let start = || cluster.builder::<Words>(2).cluster("other").start(Words::default());
-    assert!(matches!(start().await, Err(StartError::Data { source: LogError::OtherToken { .. }, .. })));
+    assert!(matches!(start().await, Err(StartError::Data { source: LogError::TokenMismatch { .. }, .. })));
     std::fs::remove_dir_all(cluster.directory(2)).unwrap();
     until_told(&start().await.unwrap(), 1, "another cluster token").await;
 }

@@ -7,7 +7,7 @@ use std::sync::atomic::{AtomicU32, Ordering};
 use std::time::Duration;
 
 use quorate::{
-    ClusterError, ClusterRefusal, Config, Context, Node, NodeStatus, Snapshot, StartError, StateMachine,
+    AdminRefusal, ClusterError, Config, Context, Node, NodeStatus, Snapshot, StartError, StateMachine,
 };
 
 /// Stores every command in order. A command that begins with `panic` panics.
@@ -151,7 +151,7 @@ pub(crate) async fn hand_over(asked: &Node<Words>, to: u64) {
                 Ok(leader) if leader == to => return,
                 Ok(_) | Err(ClusterError::TimedOut | ClusterError::NoLeader { .. }) => {}
                 Err(ClusterError::Refused(
-                    ClusterRefusal::NotTakenOver { .. } | ClusterRefusal::TransferUnderWay { .. },
+                    AdminRefusal::TransferTimedOut { .. } | AdminRefusal::TransferInProgress { .. },
                 )) => {}
                 Err(other) => panic!("node {to} can lead: {other}"),
             }

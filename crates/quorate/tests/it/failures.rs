@@ -79,7 +79,7 @@ async fn a_directory_belongs_to_one_process_one_node_and_one_cluster() {
     };
     assert!(matches!(check(1, "tests").await, LogError::InUse));
     bounded(node.stop()).await;
-    assert!(matches!(check(1, "others").await, LogError::OtherToken { .. }));
+    assert!(matches!(check(1, "others").await, LogError::TokenMismatch { .. }));
 }
 
 /// Regression test: two of three nodes were started with empty directories, one after the other. They elected a leader and served an empty state, without

@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 
-use quorate::{ClusterError, ClusterRefusal, Role, WasApplied};
+use quorate::{AdminRefusal, ClusterError, Role, WasApplied};
 
 use crate::cluster::{Cluster, bounded, hand_over, leader};
 
@@ -24,7 +24,7 @@ async fn any_node_can_be_asked_for_another_leader() {
         chosen = bounded(nodes[1].transfer_leadership(None)).await.unwrap_or(before);
     }
     let refused = bounded(nodes[1].transfer_leadership(Some(9))).await.expect_err("there is no node 9");
-    assert!(matches!(refused, ClusterError::Refused(ClusterRefusal::NotVoter(_))), "{refused}");
+    assert!(matches!(refused, ClusterError::Refused(AdminRefusal::NotVoter(_))), "{refused}");
     assert_eq!(refused.applied(), WasApplied::No);
     for node in &nodes {
         bounded(node.stop_at_once()).await;
@@ -38,7 +38,7 @@ async fn a_node_alone_has_nobody_to_hand_over_to() {
     let mut cluster = Cluster::new(1);
     let nodes = cluster.start_all().await;
     let refused = bounded(nodes[0].transfer_leadership(None)).await;
-    assert_eq!(refused, Err(ClusterError::Refused(ClusterRefusal::NobodyElse)));
+    assert_eq!(refused, Err(ClusterError::Refused(AdminRefusal::NoSuccessor)));
     assert_eq!(bounded(nodes[0].transfer_leadership(Some(1))).await, Ok(1), "it leads already");
     bounded(nodes[0].stop()).await;
 }

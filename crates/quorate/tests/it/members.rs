@@ -3,7 +3,7 @@
 use std::net::TcpListener;
 use std::time::Duration;
 
-use quorate::{ClusterError, ClusterRefusal, Node, Role};
+use quorate::{AdminRefusal, ClusterError, Node, Role};
 
 use crate::cluster::{BOUND, Cluster, Words, all_met, bounded, hand_over, leader};
 
@@ -97,7 +97,7 @@ async fn a_cluster_of_one_grows_to_three_and_shrinks_to_another_one() {
     bounded(last.wait(|status| status.role == Role::Leader)).await.expect("the node runs");
     assert_eq!(bounded(last.propose("alone".into())).await, Ok(2));
     let refused = bounded(last.remove_member(3)).await;
-    let last_voter = ClusterError::Refused(ClusterRefusal::LastVoter);
+    let last_voter = ClusterError::Refused(AdminRefusal::LastVoter);
     assert_eq!(refused, Err(last_voter));
 }
 
@@ -126,7 +126,7 @@ async fn a_dead_node_is_replaced_in_one_request_and_never_comes_back() {
     assert_eq!(ghost.status().leader, 0);
     assert_eq!(nodes[0].status().term, term, "it disturbs nobody");
     let again = bounded(nodes[0].add_member("127.0.0.1:1", Some(dead_id), true, None)).await;
-    let next = ClusterError::Refused(ClusterRefusal::IdUsed {
+    let next = ClusterError::Refused(AdminRefusal::IdUsed {
         node: quorate::NodeId::new(dead_id),
         next: quorate::NodeId::new(5),
     });

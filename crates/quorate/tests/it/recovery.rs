@@ -9,7 +9,7 @@ use quorate::recovery::{Recovered, RecoveryError, Survey};
 use quorate::{ClusterId, Config, LogError, Node, StartError, Term};
 use quorate_raft::entry::HardState;
 use quorate_raft::types::WriteNumber;
-use quorate_wal::{Content, DataDir, Log, LogOptions, RealDisk};
+use quorate_wal::{DataDir, Log, LogOptions, RealDisk, WriteRequest};
 
 use crate::cluster::{Cluster, Words, bounded};
 
@@ -20,9 +20,9 @@ enum Step {
     HalfWritten,
     /// The recovery has written the complete data directory of the new cluster, under a temporary name.
     Written,
-    /// One of the two surviving data directories has the file GIVEN-UP, which prevents a node from starting on that directory.
+    /// One of the two surviving data directories has the file TOMBSTONE, which prevents a node from starting on that directory.
     MarkedOne,
-    /// Both surviving data directories have the file GIVEN-UP, which prevents a node from starting on them.
+    /// Both surviving data directories have the file TOMBSTONE, which prevents a node from starting on them.
     MarkedAll,
     /// The recovery has renamed the data directory of the new cluster from its temporary name to its final name.
     Named,
@@ -62,7 +62,7 @@ fn copy(from: &Path, to: &Path) {
     }
 }
 
-/// Collects the contents of all files under `dir`, except the marker file GIVEN-UP.
+/// Collects the contents of all files under `dir`, except the marker file TOMBSTONE.
 fn contents(dir: &Path, found: &mut BTreeMap<PathBuf, Vec<u8>>) {
     for path in fs::read_dir(dir).expect("a directory").map(|entry| entry.expect("an entry").path()) {
         if path.is_dir() {
@@ -130,7 +130,7 @@ async fn a_recovery_that_is_interrupted_is_finished_by_the_same_call() {
                 Node::builder(&old[0]).id(1).cluster("tests").peers((1..=4).map(|id| (id, "127.0.0.1:0")));
             let refused = refused.start(Words::default()).await.map(drop);
             assert!(
-                matches!(refused, Err(StartError::Data { source: LogError::GivenUp { .. }, .. })),
+                matches!(refused, Err(StartError::Data { source: LogError::Tombstoned { .. }, .. })),
                 "{step:?}: {refused:?}"
             );
             let elsewhere = recover(&old, &dir.path().join("other"), give_up);
@@ -187,9 +187,9 @@ async fn the_term_of_a_new_cluster_follows_its_last_entry() {
             DataDir::open(RealDisk::open(directory).expect("it is there")).expect("the node is stopped");
         let (mut log, _) =
             Log::open(dir, LogOptions::new(give_up, None)).expect("the node was stopped in order");
-        let hard_state = Some(HardState { term: Term(1 << 62), vote: None, behind: false });
+        let hard_state = Some(HardState { term: Term(1 << 62), vote: None, rolled_back: false });
         let content =
-            Content { number: WriteNumber(1), hard_state, install: None, repaired: &[], entries: &[] };
+            WriteRequest { number: WriteNumber(1), hard_state, install: None, repaired: &[], entries: &[] };
         log.write(&[content]).expect("there is room");
         log.sync().expect("there is room");
     }
@@ -199,4 +199,4 @@ async fn the_term_of_a_new_cluster_follows_its_last_entry() {
 }
 
 /// The file that a recovery writes into each surviving data directory of the old cluster. A node refuses to start on a directory with this file.
-const MARK: &str = "GIVEN-UP";
+const MARK: &str = "TOMBSTONE";

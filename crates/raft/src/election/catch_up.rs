@@ -15,27 +15,30 @@
 //!
 //! None of these reasons depends on which nodes are voters, so they also hold in a joint membership.
 
-use crate::event::Fact;
+use crate::event::RaftEvent;
 use crate::raft::Raft;
 use crate::role::RoleState;
 use crate::types::entry::Entry;
-use crate::types::message::{Ground, Message};
+use crate::types::message::{CampaignReason, Message};
 use crate::types::{EntryId, NodeId, Term};
 
 impl Raft {
     /// Sends a candidate the entries after `last`, the end of its log, instead of refusing the vote. Entries that are not in memory are read from
     /// disk first. Returns false if nothing can be sent, for example if this log lacks `last`, or a disk read for another peer is under way.
-    pub(crate) fn donate(&mut self, to: NodeId, last: EntryId) -> bool {
+    pub(crate) fn send_vote_catch_up(&mut self, to: NodeId, last: EntryId) -> bool {
         let holds = self.log.id_at(last.index) == Some(last);
         let (from, through) = (last.index.next(), self.log.last.index);
         // A damaged node may donate too, if the donated entries are intact. In a cluster of two, it may hold the only copy of the last entry.
-        if !self.config.donation || !holds || self.log.damage.has_hole_between(last.index, through.next()) {
+        if !self.config.vote_catch_up
+            || !holds
+            || self.log.damage.has_damage_between(last.index, through.next())
+        {
             return false;
         }
         match self.log.entries(from, through, self.config.max_append_bytes) {
             Some(entries) if entries.is_empty() => false,
             Some(entries) => {
-                self.send(to, Message::Donation { prev: last, entries });
+                self.send(to, Message::VoteCatchUp { prev: last, entries });
                 true
             }
             None => self.read_for(to, Some(last), from, through),
@@ -44,19 +47,19 @@ impl Raft {
 
     /// Handles entries that a voter sent in place of a vote. This candidate appends them and requests votes again. If the entries do not
     /// continue its log, the message counts as a refused vote in the voter's term.
-    pub(crate) fn on_donation(&mut self, from: NodeId, term: Term, prev: EntryId, entries: Vec<Entry>) {
+    pub(crate) fn on_vote_catch_up(&mut self, from: NodeId, term: Term, prev: EntryId, entries: Vec<Entry>) {
         let last = self.log.last;
-        let donated = entries.last().map_or(prev, |entry| entry.id);
-        let is_known = donated.index <= last.index
-            && self.log.term_at(donated.index).is_none_or(|term| term == donated.term)
-            && self.config.donation;
+        let received_last = entries.last().map_or(prev, |entry| entry.id);
+        let is_known = received_last.index <= last.index
+            && self.log.term_at(received_last.index).is_none_or(|term| term == received_last.term)
+            && self.config.vote_catch_up;
         if self.leader().is_some() || is_known {
             // The donation is no longer needed: a leader is known, or the log already contains the entries.
             return;
         }
-        let fits =
-            donated.index > last.index && (prev == last || entries.iter().any(|entry| entry.id == last));
-        if !fits || !self.config.donation || self.takes_nothing() || !self.log.damage.is_none() {
+        let fits = received_last.index > last.index
+            && (prev == last || entries.iter().any(|entry| entry.id == last));
+        if !fits || !self.config.vote_catch_up || self.is_append_blocked() || !self.log.damage.is_empty() {
             if term == self.hard_state.term {
                 self.on_vote(from, false);
             }
@@ -67,19 +70,19 @@ impl Raft {
             self.log.append(entry);
         }
         assert!(self.log.last > last, "a donation makes the log newer");
-        self.out.facts.push(Fact::Adopted { from, through: self.log.last });
-        self.ask_again();
+        self.out.events.push(RaftEvent::CaughtUpFromVoter { from, through: self.log.last });
+        self.restart_pre_vote();
     }
 
     /// Starts over with pre-votes after donated entries have extended the log. A candidate must not keep the votes that it has: a voter may have
     /// lost its disk since, and `storage/rollback.rs` relies on such a vote being useless with a log that is newer than the one it was given for.
-    fn ask_again(&mut self) {
+    fn restart_pre_vote(&mut self) {
         if matches!(self.role, RoleState::Follower(_)) {
             // This node lost the election before the donated entries arrived, so it requests no more votes.
         } else if !self.may_campaign() {
             // The new entries contain a membership in which this node is not a voter.
             self.become_follower(None, "it is no voter any more");
-        } else if self.withholds_vote(self.hard_state.term.next(), Ground::Silence) {
+        } else if self.withholds_vote(self.hard_state.term.next(), CampaignReason::ElectionTimeout) {
             // A leadership transfer released this node from its lease promise for one term only.
             self.become_follower(None, "its lease promise holds for the next term");
         } else {

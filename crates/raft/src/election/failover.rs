@@ -16,10 +16,10 @@
 //! election timer is still running.
 
 use crate::config::{Config, MAX_PRIORITY};
-use crate::event::Fact;
+use crate::event::RaftEvent;
 use crate::raft::Raft;
 use crate::role::RoleState;
-use crate::types::message::{Envelope, Ground, Message};
+use crate::types::message::{CampaignReason, Envelope, Message};
 use crate::types::{EntryId, NodeId, Term};
 
 /// A follower's suspicion that the leader's process has died (`election/failover.rs`).
@@ -47,7 +47,7 @@ impl Raft {
         }
         self.become_follower(None, "the leader refuses connections");
         self.suspicion = Some(Suspicion { leader: peer, pre_vote_in_ticks: self.stagger_ticks(peer) });
-        self.out.facts.push(Fact::LeaderSuspected { leader: peer });
+        self.out.events.push(RaftEvent::LeaderSuspected { leader: peer });
         if let Some(early) = self.early_request.take() {
             self.on_envelope(early.request);
         }
@@ -72,7 +72,9 @@ impl Raft {
             early.left_ticks == 0
         });
         // The followers' lease promises end at about the same time, so the stagger counts from there.
-        if self.suspicion.is_none() || self.withholds_vote(self.hard_state.term.next(), Ground::Silence) {
+        if self.suspicion.is_none()
+            || self.withholds_vote(self.hard_state.term.next(), CampaignReason::ElectionTimeout)
+        {
             return;
         }
         let Some(suspicion) = &mut self.suspicion else { return };
@@ -81,7 +83,7 @@ impl Raft {
             return;
         }
         self.postpone_pre_vote();
-        let is_fit = self.config.priority > 0 && !self.fitness.rest.lasts() && !self.is_paused();
+        let is_fit = self.config.priority > 0 && !self.health.cooldown.is_active() && !self.is_paused();
         if is_fit && self.may_campaign() {
             self.pre_campaign();
         }

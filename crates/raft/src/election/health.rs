@@ -6,82 +6,82 @@
 
 use crate::raft::Raft;
 use crate::role::RoleState;
-use crate::types::message::Standing;
+use crate::types::message::PeerHealth;
 
 /// The fitness of this node to lead (`election/health.rs`).
 #[derive(Clone, PartialEq, Eq, Hash, Debug, Default)]
-pub(crate) struct Fitness {
+pub(crate) struct NodeHealth {
     /// The measured write latency of this node's disk.
-    pub(crate) disk: DiskGauge,
+    pub(crate) disk: DiskLatency,
     /// The backoff in which this node avoids becoming the leader again. It starts when the node gives up the leadership because of a disk or network problem.
-    pub(crate) rest: Backoff,
+    pub(crate) cooldown: Backoff,
     /// The pause after a transfer to a node of higher priority, successful or not. While it lasts, the node starts no other such transfer.
-    pub(crate) handover: Backoff,
+    pub(crate) priority_backoff: Backoff,
     /// How many election timeouts this node has ignored, so that other nodes could campaign first. A node does this if it has priority 0 or recently
     /// failed as the leader.
-    pub(crate) passed: u64,
+    pub(crate) skipped_elections: u64,
 }
 
 impl Raft {
-    /// Advances the timers in `self.fitness` by `elapsed` ticks.
-    pub(crate) fn on_fitness_tick(&mut self, elapsed: u64) {
-        let (timeout, busy) = (self.config.election_timeout_ticks, self.log.writes_under_way() > 0);
+    /// Advances the timers in `self.health` by `elapsed` ticks.
+    pub(crate) fn on_health_tick(&mut self, elapsed: u64) {
+        let (timeout, busy) = (self.config.election_timeout_ticks, self.log.pending_writes() > 0);
         let slow_ticks = self.config.slow_disk_ticks();
-        let Fitness { disk, rest, handover, passed: _ } = &mut self.fitness;
+        let NodeHealth { disk, cooldown, priority_backoff, skipped_elections: _ } = &mut self.health;
         disk.on_tick(elapsed, busy, timeout);
-        handover.on_tick(elapsed);
-        // A leader that steps down because of a slow disk avoids the leadership for a while. The timer for this period (`rest`) is paused while the
+        priority_backoff.on_tick(elapsed);
+        // A leader that steps down because of a slow disk avoids the leadership for a while. The timer for this period (`cooldown`) is paused while the
         // disk is still slow.
-        if !rest.lasts() || disk.write_ticks(busy) < slow_ticks {
-            rest.on_tick(elapsed);
+        if !cooldown.is_active() || disk.write_ticks(busy) < slow_ticks {
+            cooldown.on_tick(elapsed);
         }
     }
 
     /// Starts the backoff in which this node avoids the leadership, after it proved unfit to lead.
-    pub(crate) fn begin_rest(&mut self) {
-        self.fitness.rest.begin(self.config.election_timeout_ticks);
+    pub(crate) fn begin_cooldown(&mut self) {
+        self.health.cooldown.begin(self.config.election_timeout_ticks);
     }
 
     /// Builds the report that this node sends in each heartbeat response: its priority, its disk latency, and flags that show whether it could take
     /// over as leader.
-    pub(crate) fn standing(&self) -> Standing {
+    pub(crate) fn health_report(&self) -> PeerHealth {
         let disk_ticks = self.own_disk_ticks();
-        Standing {
+        PeerHealth {
             priority: self.config.priority,
             disk_ticks: u32::try_from(disk_ticks).unwrap_or(u32::MAX),
-            rests: self.fitness.rest.lasts(),
+            in_cooldown: self.health.cooldown.is_active(),
             // The `full` flag tells the leader that this node cannot help to commit new entries. So the flag is also set while the node recovers from
             // a data loss.
-            full: self.takes_nothing() || !self.log.damage.is_none() || self.is_behind(),
-            may_vote: !self.holds_votes_after_start() && self.may_stand(),
+            full: self.is_append_blocked() || !self.log.damage.is_empty() || self.is_rolled_back(),
+            may_vote: !self.withholds_votes_after_start() && self.is_eligible(),
         }
     }
 
     /// How many ticks a write of this node's disk takes.
     pub(crate) fn own_disk_ticks(&self) -> u64 {
-        self.fitness.disk.write_ticks(self.log.writes_under_way() > 0)
+        self.health.disk.write_ticks(self.log.pending_writes() > 0)
     }
 
     /// Whether this node starts no election at this election timeout, so that a node that would be a better leader can go first. The node holds back
     /// only a few times, because it may be the only node that can win.
-    pub(crate) fn lets_others_stand(&mut self) -> bool {
+    pub(crate) fn skips_election(&mut self) -> bool {
         let alone = self.membership().voters.len() == 1;
-        let unfit = self.fitness.rest.lasts() || self.config.priority == 0;
-        let stands_already = matches!(self.role, RoleState::Candidate(_));
-        if alone || !unfit || stands_already || self.fitness.passed >= MAX_PASSED_TIMEOUTS {
+        let unfit = self.health.cooldown.is_active() || self.config.priority == 0;
+        let is_candidate = matches!(self.role, RoleState::Candidate(_));
+        if alone || !unfit || is_candidate || self.health.skipped_elections >= MAX_SKIPPED_ELECTIONS {
             return false;
         }
-        self.fitness.passed += 1;
+        self.health.skipped_elections += 1;
         true
     }
 }
 
 /// How many election timeouts an unfit node waits before it starts an election anyway. A node is unfit if it has priority 0 or recently failed as the leader.
-const MAX_PASSED_TIMEOUTS: u64 = 2;
+const MAX_SKIPPED_ELECTIONS: u64 = 2;
 
 /// How long this node's disk takes for a write.
 #[derive(Copy, Clone, PartialEq, Eq, Hash, Debug, Default)]
-pub(crate) struct DiskGauge {
+pub(crate) struct DiskLatency {
     /// How many ticks the disk has worked on its current write. 0 while the disk is idle.
     busy_ticks: u64,
     /// How many ticks the disk has been idle. The count restarts after each election timeout.
@@ -90,7 +90,7 @@ pub(crate) struct DiskGauge {
     mean_sixteenths: u64,
 }
 
-impl DiskGauge {
+impl DiskLatency {
     /// Advances the measurement of disk latency by `elapsed` ticks; `busy` says whether a write is pending. While the disk is idle, the mean latency
     /// is halved every `timeout` ticks.
     pub(crate) fn on_tick(&mut self, elapsed: u64, busy: bool, timeout: u64) {
@@ -114,8 +114,8 @@ impl DiskGauge {
     /// Estimates the write latency in ticks, as the mean of recent writes. While a write is pending (`busy`), the estimate is at least the age
     /// of that write.
     pub(crate) fn write_ticks(&self, busy: bool) -> u64 {
-        let under_way = if busy { self.busy_ticks } else { 0 };
-        under_way.max(self.mean_sixteenths / 16)
+        let pending = if busy { self.busy_ticks } else { 0 };
+        pending.max(self.mean_sixteenths / 16)
     }
 }
 
@@ -127,7 +127,7 @@ pub(crate) struct Backoff {
     /// The length of the most recent backoff period, in ticks.
     len_ticks: u64,
     /// The ticks since the last backoff period ended.
-    over_ticks: u64,
+    idle_ticks: u64,
 }
 
 impl Backoff {
@@ -135,24 +135,24 @@ impl Backoff {
     pub(crate) fn begin(&mut self, timeout: u64) {
         let [min, max] =
             [MIN_BACKOFF_TIMEOUTS, MAX_BACKOFF_TIMEOUTS].map(|count| timeout.saturating_mul(count));
-        let soon = self.over_ticks < self.len_ticks.saturating_mul(2);
+        let soon = self.idle_ticks < self.len_ticks.saturating_mul(2);
         self.len_ticks = if soon { self.len_ticks.saturating_mul(2).clamp(min, max) } else { min };
         self.left_ticks = self.len_ticks;
-        self.over_ticks = 0;
+        self.idle_ticks = 0;
         assert!(self.left_ticks > 0, "a pause that begins lasts for a while");
     }
 
     /// Whether a backoff period is in progress.
-    pub(crate) fn lasts(&self) -> bool {
+    pub(crate) fn is_active(&self) -> bool {
         self.left_ticks > 0
     }
 
     /// Advances the backoff timer by `elapsed` ticks. After a backoff period has ended, the timer counts the ticks since that end.
     pub(crate) fn on_tick(&mut self, elapsed: u64) {
-        if self.lasts() {
+        if self.is_active() {
             self.left_ticks = self.left_ticks.saturating_sub(elapsed);
         } else {
-            self.over_ticks = self.over_ticks.saturating_add(elapsed);
+            self.idle_ticks = self.idle_ticks.saturating_add(elapsed);
         }
     }
 }
@@ -163,12 +163,12 @@ const MAX_BACKOFF_TIMEOUTS: u64 = 64;
 
 #[cfg(test)]
 mod tests {
-    use super::DiskGauge;
+    use super::DiskLatency;
 
     /// Regression test: the idle time before a write counted as write latency, so a fast disk looked slow under a light load.
     #[test]
     fn idle_time_is_no_write_latency() {
-        let mut gauge = DiskGauge::default();
+        let mut gauge = DiskLatency::default();
         for _ in 0..50 {
             gauge.on_tick(90, false, 100);
             gauge.on_tick(2, true, 100);

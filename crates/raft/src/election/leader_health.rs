@@ -15,98 +15,98 @@
 
 use crate::config::MAX_PRIORITY;
 use crate::election::transfer::Transfer;
-use crate::event::Fact;
+use crate::event::RaftEvent;
 use crate::raft::Raft;
 use crate::replication::progress::Progress;
-use crate::types::message::Standing;
+use crate::types::message::PeerHealth;
 use crate::types::{Index, NodeId};
 
 /// The measurements by which a leader decides whether another node should lead (`election/leader_health.rs`).
 #[derive(Clone, PartialEq, Eq, Hash, Debug, Default)]
-pub(crate) struct Watch {
+pub(crate) struct LeaderHealth {
     /// For how many ticks this node has led.
-    pub(crate) led_ticks: u64,
+    pub(crate) ticks_as_leader: u64,
     /// For how many ticks the commit index has not advanced although the log has uncommitted entries.
     pub(crate) uncommitted_ticks: u64,
     /// Set while the leader's disk lags behind the commit index: the commit index when the lag began, and the ticks since then. Cleared
     /// once the disk reaches that index.
-    pub(crate) behind: Option<(Index, u64)>,
+    pub(crate) disk_lag: Option<(Index, u64)>,
     /// A score for how slow the leader's disk is. It rises in each tick in which the disk has long been behind the commit index, and otherwise falls.
-    pub(crate) behind_ticks: u64,
+    pub(crate) disk_lag_ticks: u64,
     /// The reason, if the leader hands over on its own decision.
-    pub(crate) giving_way: Option<&'static str>,
+    pub(crate) step_down_reason: Option<&'static str>,
 }
 
-impl Watch {
-    /// Advances the leader's tick counters by `elapsed`. `behind_ticks` measures how long the leader's disk lags behind the commit index. It ignores
+impl LeaderHealth {
+    /// Advances the leader's tick counters by `elapsed`. `disk_lag_ticks` measures how long the leader's disk lags behind the commit index. It ignores
     /// lags shorter than `bound` ticks.
     pub(crate) fn on_tick(&mut self, elapsed: u64, bound: u64) {
-        self.led_ticks = self.led_ticks.saturating_add(elapsed);
-        match &mut self.behind {
+        self.ticks_as_leader = self.ticks_as_leader.saturating_add(elapsed);
+        match &mut self.disk_lag {
             Some((_, ticks)) => {
                 let before = *ticks;
                 *ticks = ticks.saturating_add(elapsed);
                 if *ticks >= bound {
                     let counted = if before < bound { *ticks } else { elapsed };
-                    self.behind_ticks = self.behind_ticks.saturating_add(counted);
+                    self.disk_lag_ticks = self.disk_lag_ticks.saturating_add(counted);
                 }
             }
-            None => self.behind_ticks = self.behind_ticks.saturating_sub(elapsed),
+            None => self.disk_lag_ticks = self.disk_lag_ticks.saturating_sub(elapsed),
         }
     }
 
     /// Tracks how long the leader's persisted index lags behind its commit index. A measurement starts when the commit index is ahead. It ends when
     /// the persisted index reaches the commit index that was noted at the start.
-    pub(crate) fn on_moved(&mut self, persisted: Index, commit: Index, bound: u64) {
-        if let Some((through, ticks)) = self.behind
+    pub(crate) fn on_progress(&mut self, persisted: Index, commit: Index, bound: u64) {
+        if let Some((through, ticks)) = self.disk_lag
             && persisted >= through
         {
             if ticks < bound {
-                self.behind_ticks = self.behind_ticks.saturating_sub(ticks);
+                self.disk_lag_ticks = self.disk_lag_ticks.saturating_sub(ticks);
             }
-            self.behind = None;
+            self.disk_lag = None;
         }
-        if self.behind.is_none() && commit > persisted {
-            self.behind = Some((commit, 0));
+        if self.disk_lag.is_none() && commit > persisted {
+            self.disk_lag = Some((commit, 0));
         }
     }
 }
 
 impl Raft {
     /// Updates the measurement of how long the leader's disk lags behind the commit index.
-    pub(crate) fn watch_disk(&mut self) {
+    pub(crate) fn update_disk_lag(&mut self) {
         let (persisted, commit, bound) = (self.log.persisted(), self.commit, self.config.slow_disk_ticks());
-        self.role.lead_mut().watch.on_moved(persisted, commit, bound);
+        self.role.lead_mut().health.on_progress(persisted, commit, bound);
     }
 
-    /// Checks at each tick whether another node would lead better, and then starts a transfer or steps down. `disk_stands` means that this
+    /// Checks at each tick whether another node would lead better, and then starts a transfer or steps down. `disk_hangs` means that this
     /// node's disk hangs, and that the other nodes have a quorum without this node.
-    pub(crate) fn on_watch_tick(&mut self, elapsed: u64, disk_stands: bool) {
+    pub(crate) fn check_leader_health(&mut self, elapsed: u64, disk_hangs: bool) {
         let timeout = self.config.election_timeout_ticks;
         let (last, commit) = (self.log.last.index, self.commit);
-        self.role.lead_mut().watch.on_tick(elapsed, self.config.slow_disk_ticks());
-        self.watch_disk();
+        self.role.lead_mut().health.on_tick(elapsed, self.config.slow_disk_ticks());
+        self.update_disk_lag();
         let leader = self.role.lead_mut();
         let count = |ticks: u64, waits: bool| if waits { ticks.saturating_add(elapsed) } else { 0 };
-        leader.watch.uncommitted_ticks = count(leader.watch.uncommitted_ticks, last > commit);
+        leader.health.uncommitted_ticks = count(leader.health.uncommitted_ticks, last > commit);
         for peer in leader.peers.values_mut() {
             peer.stalled_ticks = count(peer.stalled_ticks, peer.matched < last);
         }
-        let slow = leader.watch.behind_ticks >= timeout.saturating_mul(BEHIND_TIMEOUTS);
-        let hands_over = leader.transfer.is_some();
-        if disk_stands || self.loses_entries() {
-            let reason = if disk_stands { DISK_STANDS } else { ENTRIES_LOST };
-            self.begin_rest();
-            self.role.lead_mut().watch.giving_way = Some(reason);
+        let slow = leader.health.disk_lag_ticks >= timeout.saturating_mul(DISK_LAG_TIMEOUTS);
+        let is_transferring = leader.transfer.is_some();
+        if disk_hangs || self.loses_entries() {
+            let reason = if disk_hangs { DISK_HANGS } else { ENTRIES_LOST };
+            self.begin_cooldown();
+            self.role.lead_mut().health.step_down_reason = Some(reason);
             self.become_follower(None, reason);
-        } else if hands_over {
+        } else if is_transferring {
             // A leadership transfer is already under way, so do not start another.
         } else if slow && let Some(to) = self.node_with_faster_disk() {
-            self.begin_rest();
-            self.give_way(to, DISK_SLOW);
+            self.begin_cooldown();
+            self.yield_leadership(to, DISK_SLOW);
         } else if let Some(to) = self.node_of_higher_priority() {
-            self.fitness.handover.begin(timeout);
-            self.give_way(to, LOWER_PRIORITY);
+            self.health.priority_backoff.begin(timeout);
+            self.yield_leadership(to, LOWER_PRIORITY);
         }
     }
 
@@ -117,18 +117,18 @@ impl Raft {
     /// - The next entry would reach a quorum if the stalled followers acknowledged it.
     fn loses_entries(&self) -> bool {
         let timeout = self.config.election_timeout_ticks;
-        let lost_ticks = timeout.saturating_mul(LOST_TIMEOUTS);
+        let lost_ticks = timeout.saturating_mul(STALL_TIMEOUTS);
         let (leader, commit) = (self.role.lead(), self.commit);
-        let commits = leader.watch.uncommitted_ticks < lost_ticks;
+        let commits = leader.health.uncommitted_ticks < lost_ticks;
         if self.log.last.index <= commit || commits {
             return false;
         }
         let gets_nothing = |peer: &Progress| {
-            let could_write = |standing: Standing| !standing.full && u64::from(standing.disk_ticks) < timeout;
+            let could_write = |health: PeerHealth| !health.full && u64::from(health.disk_ticks) < timeout;
             peer.silent_ticks < timeout
                 && peer.stalled_ticks >= lost_ticks
-                && !peer.wants_snapshot()
-                && peer.standing.is_some_and(could_write)
+                && !peer.needs_snapshot()
+                && peer.health.is_some_and(could_write)
         };
         let would_hold = |peer: &Progress| peer.matched > commit || gets_nothing(peer);
         leader.peers.values().any(gets_nothing) && self.quorum_reached(&self.membership(), true, would_hold)
@@ -137,7 +137,7 @@ impl Raft {
     /// A voter that holds all committed entries and whose disk is at least twice as fast as this node's.
     fn node_with_faster_disk(&self) -> Option<NodeId> {
         let own_ticks = self.own_disk_ticks();
-        self.fittest(|_, standing| 2 * u64::from(standing.disk_ticks) <= own_ticks && standing.priority > 0)
+        self.best_successor(|_, health| 2 * u64::from(health.disk_ticks) <= own_ticks && health.priority > 0)
     }
 
     /// A healthy voter of higher priority to hand over to, if the leadership and the membership are stable.
@@ -146,64 +146,64 @@ impl Raft {
         let own = self.config.priority;
         // A leader of priority 0 hands over as soon as it can, any other leader only after `STABLE_TIMEOUTS` election timeouts.
         let stable_ticks = self.config.election_timeout_ticks.saturating_mul(STABLE_TIMEOUTS);
-        let is_stable = own == 0 || leader.watch.led_ticks >= stable_ticks;
+        let is_stable = own == 0 || leader.health.ticks_as_leader >= stable_ticks;
         let membership = self.newest_membership();
         let changes = membership.is_none_or(|(index, members)| index > self.commit || members.is_joint());
-        if own == MAX_PRIORITY || self.fitness.handover.lasts() || !is_stable || changes {
+        if own == MAX_PRIORITY || self.health.priority_backoff.is_active() || !is_stable || changes {
             return None;
         }
         let slow_ticks = self.config.slow_disk_ticks().max(2 * self.own_disk_ticks());
-        self.fittest(|peer, standing| {
-            standing.priority > own
-                && u64::from(standing.disk_ticks) <= slow_ticks
+        self.best_successor(|peer, health| {
+            health.priority > own
+                && u64::from(health.disk_ticks) <= slow_ticks
                 && peer.silent_ticks <= self.config.heartbeat_ticks.saturating_mul(2)
         })
     }
 
     /// Chooses the best successor among the other voters that satisfy `suits`. A successor must have answered recently, hold all committed entries,
     /// and be able to take over now. Nodes that recently stepped down as unfit are excluded.
-    fn fittest(&self, suits: impl Fn(&Progress, Standing) -> bool) -> Option<NodeId> {
+    fn best_successor(&self, suits: impl Fn(&Progress, PeerHealth) -> bool) -> Option<NodeId> {
         let leader = self.role.lead();
-        if self.commit < leader.term_first {
+        if self.commit < leader.term_start_index {
             // A new leader's commit index may be too low until the leader commits an entry of its own term. Until then, the leader cannot tell which
             // peers hold all committed entries.
             return None;
         }
         let (membership, timeout) = (self.membership(), self.config.election_timeout_ticks);
         let fit = leader.peers.iter().filter_map(|(node, peer)| {
-            let standing = peer.standing.filter(|standing| !standing.rests && !standing.full)?;
+            let health = peer.health.filter(|health| !health.in_cooldown && !health.full)?;
             let is_fit = membership.voters.contains(node)
                 && peer.silent_ticks < timeout
                 && peer.matched >= self.commit
-                && suits(peer, standing)
+                && suits(peer, health)
                 && self.can_take_over(*node);
-            is_fit.then_some((node, peer, standing))
+            is_fit.then_some((node, peer, health))
         });
-        let rank = |(node, peer, standing): &(&NodeId, &Progress, Standing)| {
-            (standing.priority, peer.matched, std::cmp::Reverse(**node))
+        let rank = |(node, peer, health): &(&NodeId, &Progress, PeerHealth)| {
+            (health.priority, peer.matched, std::cmp::Reverse(**node))
         };
         fit.max_by_key(rank).map(|(node, _, _)| *node)
     }
 
     /// Starts a leadership transfer to the node `to`, on the leader's own decision.
-    pub(crate) fn give_way(&mut self, to: NodeId, reason: &'static str) {
+    pub(crate) fn yield_leadership(&mut self, to: NodeId, reason: &'static str) {
         let leader = self.role.lead_mut();
-        leader.watch.giving_way = Some(reason);
-        leader.watch.behind_ticks = 0;
-        self.out.facts.push(Fact::GivesWay { to, reason });
+        leader.health.step_down_reason = Some(reason);
+        leader.health.disk_lag_ticks = 0;
+        self.out.events.push(RaftEvent::AutoTransferStarted { to, reason });
         self.prepare_transfer(Transfer::new(None, to, true));
     }
 }
 
 /// The leader hands over to a node with a faster disk once its own disk has lagged for this many election timeouts in total.
-const BEHIND_TIMEOUTS: u64 = 2;
+const DISK_LAG_TIMEOUTS: u64 = 2;
 /// The leader steps down if nothing was committed for this many election timeouts although followers answer heartbeats.
-const LOST_TIMEOUTS: u64 = 4;
+const STALL_TIMEOUTS: u64 = 4;
 /// A leader leads for this many election timeouts before it looks for a voter of higher priority.
 const STABLE_TIMEOUTS: u64 = 4;
 
 /// Reasons for giving up the leadership, as texts.
 const DISK_SLOW: &str = "the own disk is slower than the others'";
-const DISK_STANDS: &str = "the own disk has not answered for four election timeouts";
+const DISK_HANGS: &str = "the own disk has not answered for four election timeouts";
 const ENTRIES_LOST: &str = "entries do not arrive although heartbeats do";
 const LOWER_PRIORITY: &str = "a node of higher priority is fit to lead";

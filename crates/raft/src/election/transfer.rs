@@ -7,29 +7,29 @@
 //! normally refuse candidates while they hear from a leader, but they make an exception for this election. If the successor has not taken over after
 //! one election timeout, the leader aborts the transfer and takes proposals again.
 
-use crate::event::Fact;
-use crate::membership::change::ClusterRefusal;
+use crate::event::RaftEvent;
+use crate::membership::change::AdminRefusal;
 use crate::quorum;
 use crate::raft::Raft;
-use crate::ready::ClusterEnd;
+use crate::ready::AdminOutcome;
 use crate::replication::progress::Progress;
 use crate::role::RoleState;
 use crate::storage::disk_full::DISK_FULL;
 use crate::types::NodeId;
-use crate::types::message::{Ground, Message};
+use crate::types::message::{CampaignReason, Message};
 
 /// A leadership transfer that is under way (`election/transfer.rs`).
 #[derive(Copy, Clone, PartialEq, Eq, Hash, Debug)]
 pub(crate) struct Transfer {
     /// The ticket of the operator's request for this leadership transfer. `None` if the leader started the transfer on its own.
     pub(crate) ticket: Option<u64>,
-    /// The node that is to become the leader. If this successor cannot take over and `is_named` is false, the leader may choose a different successor.
+    /// The node that is to become the leader. If this successor cannot take over and `is_pinned` is false, the leader may choose a different successor.
     pub(crate) to: NodeId,
     /// Whether the leader is forbidden to switch to a different successor. True if the operator named the successor, or if the leader started this
     /// transfer because the successor would be a better leader.
-    pub(crate) is_named: bool,
+    pub(crate) is_pinned: bool,
     /// The successor can take over now: the leader takes no proposals until the transfer ends.
-    pub(crate) has_begun: bool,
+    pub(crate) has_started: bool,
     /// For how many ticks the leader has waited for a successor that can take over.
     pub(crate) waited_ticks: u64,
     /// For how many ticks the leader has refused proposals because of this transfer.
@@ -38,20 +38,20 @@ pub(crate) struct Transfer {
 
 impl Transfer {
     /// A leadership transfer to the node `to` that has not begun yet.
-    pub(crate) fn new(ticket: Option<u64>, to: NodeId, is_named: bool) -> Transfer {
-        Transfer { ticket, to, is_named, has_begun: false, waited_ticks: 0, elapsed_ticks: 0 }
+    pub(crate) fn new(ticket: Option<u64>, to: NodeId, is_pinned: bool) -> Transfer {
+        Transfer { ticket, to, is_pinned, has_started: false, waited_ticks: 0, elapsed_ticks: 0 }
     }
 }
 
 impl Raft {
     /// An operator wants another leader: the node `to`, or the node that can take over most quickly.
     pub(crate) fn on_transfer(&mut self, ticket: u64, to: Option<NodeId>) {
-        let end = match self.transfer_target(to) {
-            Ok(target) if target == self.config.node => ClusterEnd::Done { node: to },
+        let end = match self.choose_successor(to) {
+            Ok(target) if target == self.config.node => AdminOutcome::Done { node: to },
             Ok(target) => return self.prepare_transfer(Transfer::new(Some(ticket), target, to.is_some())),
-            Err(refusal) => ClusterEnd::Refused(refusal),
+            Err(refusal) => AdminOutcome::Refused(refusal),
         };
-        self.out.ended.push((ticket, end));
+        self.out.admin_outcomes.push((ticket, end));
     }
 
     /// Registers a leadership transfer. The transfer begins as soon as a successor can take over.
@@ -59,35 +59,35 @@ impl Raft {
         let leader = self.role.lead_mut();
         assert!(leader.transfer.is_none(), "one transfer at a time");
         leader.transfer = Some(transfer);
-        self.urge_successor();
+        self.advance_transfer();
     }
 
     /// Checks the requested successor `to`, which may be this node, or chooses one. The choice prefers voters that can take over now, then
     /// the longest log, then the most recent response.
-    pub(crate) fn transfer_target(&self, to: Option<NodeId>) -> Result<NodeId, ClusterRefusal> {
+    pub(crate) fn choose_successor(&self, to: Option<NodeId>) -> Result<NodeId, AdminRefusal> {
         let RoleState::Leader(leader) = &self.role else {
-            return Err(ClusterRefusal::NotLeader { leader: self.leader() });
+            return Err(AdminRefusal::NotLeader { leader: self.leader() });
         };
-        if let Some(under_way) = leader.transfer {
-            return Err(ClusterRefusal::TransferUnderWay { to: under_way.to });
+        if let Some(pending) = leader.transfer {
+            return Err(AdminRefusal::TransferInProgress { to: pending.to });
         }
         let may_lead = |node| node == self.config.node || self.membership().voters.contains(&node);
         match to {
             Some(node) if may_lead(node) => Ok(node),
             // The new leader must be a voter that stays in the cluster. A learner may not campaign. A voter that is being removed would have to
             // transfer the leadership again at once.
-            Some(node) => Err(ClusterRefusal::NotVoter(node)),
-            None => self.likely_successor().ok_or(ClusterRefusal::NobodyElse),
+            Some(node) => Err(AdminRefusal::NotVoter(node)),
+            None => self.fastest_successor().ok_or(AdminRefusal::NoSuccessor),
         }
     }
 
     /// The voter that can take over the leadership most quickly. A voter qualifies only if it has answered within the last election timeout and can
     /// acknowledge new entries. `None` if no other voter qualifies.
-    fn likely_successor(&self) -> Option<NodeId> {
+    fn fastest_successor(&self) -> Option<NodeId> {
         let leader = self.role.lead();
         let (membership, timeout) = (self.membership(), self.config.election_timeout_ticks);
         let is_fit = |(node, progress): &(&NodeId, &Progress)| {
-            let full = progress.standing.is_some_and(|standing| standing.full);
+            let full = progress.health.is_some_and(|health| health.full);
             membership.voters.contains(node) && progress.silent_ticks < timeout && !full
         };
         let rank = |(node, progress): &(&NodeId, &Progress)| {
@@ -104,13 +104,13 @@ impl Raft {
         let timeout = self.config.election_timeout_ticks;
         let may_vote = |voter: NodeId| {
             if voter == self.config.node {
-                return !self.holds_votes_after_start();
+                return !self.withholds_votes_after_start();
             }
-            let may_vote = |peer: &Progress| peer.standing.is_none_or(|standing| standing.may_vote);
+            let may_vote = |peer: &Progress| peer.health.is_none_or(|health| health.may_vote);
             let peer = leader.peers.get(&voter);
             peer.is_some_and(|peer| may_vote(peer) && (voter == node || peer.silent_ticks < timeout))
         };
-        let full = leader.peers.get(&node).and_then(|peer| peer.standing).is_some_and(|peer| peer.full);
+        let full = leader.peers.get(&node).and_then(|peer| peer.health).is_some_and(|peer| peer.full);
         !full && may_vote(node) && quorum::has_quorum(&self.membership(), may_vote)
     }
 
@@ -119,28 +119,28 @@ impl Raft {
     ///
     /// The leader sends `TimeoutNow` only once the successor holds all entries. With a shorter log the successor could lose the election and leave
     /// the cluster without a leader. `TimeoutNow` may be lost, so it is repeated with each heartbeat; duplicates have no effect.
-    pub(crate) fn urge_successor(&mut self) {
+    pub(crate) fn advance_transfer(&mut self) {
         let RoleState::Leader(leader) = &self.role else { return };
         let Some(mut transfer) = leader.transfer else { return };
-        if !transfer.is_named && !self.can_take_over(transfer.to) {
-            transfer.to = self.likely_successor().unwrap_or(transfer.to);
+        if !transfer.is_pinned && !self.can_take_over(transfer.to) {
+            transfer.to = self.fastest_successor().unwrap_or(transfer.to);
         }
-        let (to, had_begun) = (transfer.to, transfer.has_begun);
-        transfer.has_begun = self.can_take_over(to);
-        if transfer.has_begun && !had_begun {
+        let (to, had_started) = (transfer.to, transfer.has_started);
+        transfer.has_started = self.can_take_over(to);
+        if transfer.has_started && !had_started {
             if self.lease_until_us().is_some() {
-                self.out.facts.push(Fact::LeaseGivenUp);
+                self.out.events.push(RaftEvent::LeaseReleased);
             }
-            if leader.watch.giving_way.is_none() {
-                self.out.facts.push(Fact::HandsOver { to });
+            if leader.health.step_down_reason.is_none() {
+                self.out.events.push(RaftEvent::TransferStarted { to });
             }
         }
         let leader = self.role.lead_mut();
         leader.transfer = Some(transfer);
         let holds_all = leader.peers.get(&to).is_some_and(|peer| peer.matched == self.log.last.index);
-        if transfer.has_begun && holds_all {
+        if transfer.has_started && holds_all {
             let round = leader.round;
-            self.void_promises();
+            self.revoke_lease();
             self.send(to, Message::TimeoutNow { round });
             if !self.may_campaign() {
                 // This leader was removed from the cluster, so it will get no vote request that tells it the new term. It must step down by itself.
@@ -152,7 +152,7 @@ impl Raft {
     /// The target of the leadership transfer that has begun, if any. During the transfer the leader takes no proposals.
     pub fn successor(&self) -> Option<NodeId> {
         let RoleState::Leader(leader) = &self.role else { return None };
-        leader.transfer.filter(|transfer| transfer.has_begun).map(|transfer| transfer.to)
+        leader.transfer.filter(|transfer| transfer.has_started).map(|transfer| transfer.to)
     }
 
     /// Advances the timers of a leadership transfer. Aborts the transfer if no successor becomes ready within two election timeouts, or if a ready
@@ -161,23 +161,25 @@ impl Raft {
         let timeout = self.config.election_timeout_ticks;
         // Normally the leader serves clients while it waits for a successor that can take over. A leader with a full disk cannot accept proposals, so
         // it does not wait.
-        let patience = if self.is_paused() { 0 } else { timeout.saturating_mul(MAX_SUCCESSOR_TIMEOUTS) };
+        let max_wait_ticks =
+            if self.is_paused() { 0 } else { timeout.saturating_mul(MAX_SUCCESSOR_TIMEOUTS) };
         let RoleState::Leader(leader) = &mut self.role else { return };
         let Some(transfer) = &mut leader.transfer else { return };
-        let ticks = if transfer.has_begun { &mut transfer.elapsed_ticks } else { &mut transfer.waited_ticks };
+        let ticks =
+            if transfer.has_started { &mut transfer.elapsed_ticks } else { &mut transfer.waited_ticks };
         *ticks = ticks.saturating_add(elapsed);
-        let waits_in_vain = !transfer.has_begun && transfer.waited_ticks >= patience;
-        let is_over = transfer.elapsed_ticks >= timeout || waits_in_vain;
+        let waited_too_long = !transfer.has_started && transfer.waited_ticks >= max_wait_ticks;
+        let is_over = transfer.elapsed_ticks >= timeout || waited_too_long;
         if is_over {
             let Transfer { ticket, to, .. } = *transfer;
             leader.transfer = None;
-            leader.watch.giving_way = None;
-            let end = ClusterEnd::Refused(ClusterRefusal::NotTakenOver { to });
-            self.out.ended.extend(ticket.map(|ticket| (ticket, end)));
+            leader.health.step_down_reason = None;
+            let end = AdminOutcome::Refused(AdminRefusal::TransferTimedOut { to });
+            self.out.admin_outcomes.extend(ticket.map(|ticket| (ticket, end)));
             if self.is_paused() {
                 self.become_follower(None, DISK_FULL);
             } else if self.may_campaign() {
-                self.out.facts.push(Fact::LeadsOn { to });
+                self.out.events.push(RaftEvent::TransferAborted { to });
             } else {
                 self.become_follower(None, "it was removed");
             }
@@ -193,11 +195,11 @@ impl Raft {
         if matches!(self.role, RoleState::Leader(_)) || self.leader() != Some(from) {
             return;
         }
-        if self.standing().may_vote {
-            self.on_campaign(Ground::Leader { round });
+        if self.health_report().may_vote {
+            self.on_campaign(CampaignReason::Transfer { round });
         } else {
-            self.note_withheld(self.config.node);
-            self.answer_heartbeat(from, 0, 0);
+            self.emit_vote_withheld(self.config.node);
+            self.send_heartbeat_response(from, 0, 0);
         }
     }
 }

@@ -7,24 +7,24 @@ use std::sync::Arc;
 
 use crate::config::MAX_PRIORITY;
 use crate::election::transfer::Transfer;
-use crate::event::Fact;
-use crate::quorum::{self, PollResult};
+use crate::event::RaftEvent;
+use crate::quorum::{self, VoteResult};
 use crate::raft::Raft;
-use crate::ready::{ClusterEnd, Refusal};
+use crate::ready::{AdminOutcome, Refusal};
 use crate::role::{Candidate, Leader, RoleState};
 use crate::types::entry::{Entry, HardState, Membership, Payload};
-use crate::types::message::{Ground, Message};
+use crate::types::message::{CampaignReason, Message};
 use crate::types::{EntryId, NodeId, Term};
 
 impl Raft {
     /// Advances all timers by `elapsed` ticks, and handles those that expire.
     pub(crate) fn on_tick(&mut self, elapsed: u64, wall_ms: u64) {
         self.wall_ms = wall_ms;
-        self.on_fitness_tick(elapsed);
+        self.on_health_tick(elapsed);
         self.on_repair_tick(elapsed);
-        self.greeting.take_if(|greeting| {
-            greeting.left_ticks = greeting.left_ticks.saturating_sub(elapsed);
-            greeting.left_ticks == 0
+        self.startup_grace.take_if(|startup_grace| {
+            startup_grace.left_ticks = startup_grace.left_ticks.saturating_sub(elapsed);
+            startup_grace.left_ticks == 0
         });
         self.on_pause_tick(elapsed);
         if matches!(self.role, RoleState::Leader(_)) {
@@ -34,7 +34,7 @@ impl Raft {
         // With leases, this node may have promised the leader not to vote. The promise can outlast the election timer, because it is measured by the
         // monotonic clock and not in ticks. In that case the node postpones the election and checks again at each tick.
         if self.election_elapsed_ticks >= self.election_due_ticks
-            && !self.withholds_vote(self.hard_state.term.next(), Ground::Silence)
+            && !self.withholds_vote(self.hard_state.term.next(), CampaignReason::ElectionTimeout)
         {
             self.on_election_timeout();
         }
@@ -44,11 +44,11 @@ impl Raft {
     /// No leader was heard for an election timeout: stands for election, if this node can lead.
     fn on_election_timeout(&mut self) {
         self.restart_election_timer();
-        if self.own_vote_waits() {
+        if self.own_vote_pending() {
             // The candidate's own vote is not durable yet. Another election would only raise the term.
             return;
         }
-        if self.may_campaign() && !self.is_paused() && !self.lets_others_stand() {
+        if self.may_campaign() && !self.is_paused() && !self.skips_election() {
             self.pre_campaign();
         } else {
             self.become_follower(None, "the election timer fired");
@@ -56,7 +56,7 @@ impl Raft {
     }
 
     /// Whether this node is a candidate whose vote for itself is not durable yet.
-    fn own_vote_waits(&self) -> bool {
+    fn own_vote_pending(&self) -> bool {
         matches!(&self.role, RoleState::Candidate(role) if !role.votes.contains_key(&self.config.node))
     }
 
@@ -66,8 +66,8 @@ impl Raft {
     /// While the newest membership is not known to be committed, a voter of the previous one may stand too (thesis 4.2.2). A removed leader may be
     /// the only node that holds the entry of its removal, and then perhaps no other node can win.
     pub(crate) fn may_campaign(&self) -> bool {
-        let is_whole = self.log.damage.is_none();
-        if !is_whole || !self.may_stand() {
+        let is_intact = self.log.damage.is_empty();
+        if !is_intact || !self.is_eligible() {
             return false;
         }
         let newest = self.newest_membership();
@@ -103,7 +103,7 @@ impl Raft {
 
     /// Whether this node has heard from a leader within the election timeout. If so, it refuses votes and does not adopt a candidate's term (thesis
     /// 4.2.3, 9.6). Always true at a leader, until it steps down, for example by check-quorum.
-    pub(crate) fn hears_leader(&self) -> bool {
+    pub(crate) fn has_live_leader(&self) -> bool {
         // At a follower with a known leader, the election timer measures the time since the leader's last message: nothing else restarts it.
         let is_heard = self.election_elapsed_ticks < self.config.election_timeout_ticks;
         matches!(self.role, RoleState::Leader(_)) || self.leader().is_some() && is_heard
@@ -115,19 +115,21 @@ impl Raft {
             assert!(leader.is_none(), "a term has one leader");
             let reads = role.reads.drain();
             self.out.refused.extend(reads.into_iter().map(|ticket| (ticket, Refusal::NotLeader { leader })));
-            if let Some((ticket, _)) = role.asker {
-                self.out.ended.push((ticket, ClusterEnd::LeadershipLost));
+            if let Some((ticket, _)) = role.pending_change {
+                self.out.admin_outcomes.push((ticket, AdminOutcome::LeadershipLost));
             }
             if let Some(Transfer { ticket: Some(ticket), .. }) = role.transfer {
-                self.out.ended.push((ticket, ClusterEnd::HandedOver { from: self.hard_state.term }));
+                self.out
+                    .admin_outcomes
+                    .push((ticket, AdminOutcome::Transferred { from: self.hard_state.term }));
             }
-            let reason = role.watch.giving_way.unwrap_or(reason);
-            self.out.facts.push(Fact::SteppedDown { term: self.hard_state.term, reason });
+            let reason = role.health.step_down_reason.unwrap_or(reason);
+            self.out.events.push(RaftEvent::SteppedDown { term: self.hard_state.term, reason });
             self.restart_election_timer();
         }
         if let Some(leader) = leader {
             assert!(self.leader().is_none(), "a term has one leader");
-            self.out.facts.push(Fact::Follows { term: self.hard_state.term, leader });
+            self.out.events.push(RaftEvent::BecameFollower { term: self.hard_state.term, leader });
         }
         self.role = RoleState::Follower(leader);
     }
@@ -136,28 +138,28 @@ impl Raft {
     pub(crate) fn pre_campaign(&mut self) {
         assert!(!matches!(self.role, RoleState::Leader(_)), "a leader does not stand for election");
         let term = self.hard_state.term.next();
-        self.out.facts.push(Fact::PreCampaign(term));
+        self.out.events.push(RaftEvent::PreVoteStarted(term));
         let (last, two_voters) = (self.log.last, self.only_other_voter().is_some());
         for voter in self.other_voters() {
-            self.send_in(term, voter, Message::PreVoteRequest { last, two_voters });
+            self.send_with_term(term, voter, Message::PreVoteRequest { last, two_voters });
         }
         self.role = RoleState::PreCandidate(Candidate::default());
         self.on_vote(self.config.node, true);
     }
 
     /// Stands for election with a new term and a vote for itself. The requests leave once both are durable.
-    fn campaign(&mut self, ground: Ground) {
+    fn campaign(&mut self, reason: CampaignReason) {
         assert!(!matches!(self.role, RoleState::Leader(_)), "a leader does not stand for election");
         assert!(self.may_campaign(), "only a voter stands for election");
         let term = self.hard_state.term.next();
-        assert!(!self.withholds_vote(term, ground), "a node keeps its promise not to stand for election");
+        assert!(!self.withholds_vote(term, reason), "a node keeps its promise not to stand for election");
         self.set_hard_state(HardState { term, vote: Some(self.config.node), ..self.hard_state });
         self.restart_election_timer();
         self.role = RoleState::Candidate(Candidate::default());
-        self.out.facts.push(Fact::Campaign(term));
+        self.out.events.push(RaftEvent::ElectionStarted(term));
         let (last, two_voters) = (self.log.last, self.only_other_voter().is_some());
         for voter in self.other_voters() {
-            self.promise(voter, Message::VoteRequest { last, ground, two_voters });
+            self.send_after_sync(voter, Message::VoteRequest { last, reason, two_voters });
         }
     }
 
@@ -168,50 +170,50 @@ impl Raft {
     /// - is not allowed to be a candidate;
     /// - is already a candidate, and its own vote is not durable yet;
     /// - has promised a leader not to start an election.
-    pub(crate) fn on_campaign(&mut self, ground: Ground) {
+    pub(crate) fn on_campaign(&mut self, reason: CampaignReason) {
         let leads = matches!(self.role, RoleState::Leader(_));
-        if leads || self.own_vote_waits() || !self.may_campaign() || self.is_paused() {
+        if leads || self.own_vote_pending() || !self.may_campaign() || self.is_paused() {
             return;
         }
-        if self.withholds_vote(self.hard_state.term.next(), ground) {
-            self.note_withheld(self.config.node);
+        if self.withholds_vote(self.hard_state.term.next(), reason) {
+            self.emit_vote_withheld(self.config.node);
         } else {
-            self.campaign(ground);
+            self.campaign(reason);
         }
     }
 
     /// Answers a pre-vote request without changing this node's term or vote. A refusal carries this node's term, so that a pre-candidate with a lower
     /// term can adopt it. Otherwise that pre-candidate would be refused for ever.
     pub(crate) fn on_pre_vote_request(&mut self, from: NodeId, term: Term, last: EntryId, two_voters: bool) {
-        let hears_leader = self.hears_leader();
-        if hears_leader {
+        let has_live_leader = self.has_live_leader();
+        if has_live_leader {
             self.remember_early_request(from, term, Message::PreVoteRequest { last, two_voters });
         }
         if term == self.hard_state.term.next() && self.outranks(from, last) {
             // The rival may have refused this node's request before it suspected the leader too.
             let (last, two_voters) = (self.log.last, self.only_other_voter().is_some());
-            return self.send_in(term, from, Message::PreVoteRequest { last, two_voters });
+            return self.send_with_term(term, from, Message::PreVoteRequest { last, two_voters });
         }
-        let would_hear = term > self.hard_state.term && !hears_leader;
-        let lacks = would_hear && self.binding_last() > last;
-        if lacks && self.donate(from, last) {
+        let would_consider = term > self.hard_state.term && !has_live_leader;
+        let lacks = would_consider && self.last_for_voting() > last;
+        if lacks && self.send_vote_catch_up(from, last) {
             return;
         }
-        let may_win = would_hear && !lacks && self.may_vote(two_voters);
-        let granted = may_win && !self.withholds_vote(term, Ground::Silence);
+        let may_win = would_consider && !lacks && self.may_vote(two_voters);
+        let granted = may_win && !self.withholds_vote(term, CampaignReason::ElectionTimeout);
         if may_win && !granted {
-            self.note_withheld(from);
+            self.emit_vote_withheld(from);
         }
         if granted {
             self.yield_to_pre_candidate();
         }
         let term = if granted { term } else { self.hard_state.term };
-        self.send_in(term, from, Message::PreVoteResponse { granted });
+        self.send_with_term(term, from, Message::PreVoteResponse { granted });
     }
 
     /// Handles a vote response, and records the voter's wall clock. If the response is late, this node may already be the leader.
     pub(crate) fn on_vote_response(&mut self, from: NodeId, granted: bool, wall_ms: u64) {
-        self.on_clock_shown(from, 0, wall_ms);
+        self.record_peer_clock(from, 0, wall_ms);
         if let RoleState::Candidate(role) = &mut self.role {
             if wall_ms > 0 {
                 role.clocks.insert(from, wall_ms);
@@ -222,52 +224,58 @@ impl Raft {
 
     /// Counts a vote or pre-vote, which may be this node's own. Changes the role once the election is won or lost.
     pub(crate) fn on_vote(&mut self, from: NodeId, granted: bool) {
-        let stands = matches!(self.role, RoleState::Candidate(_));
+        let is_candidate = matches!(self.role, RoleState::Candidate(_));
         let membership = self.membership();
         let (RoleState::PreCandidate(role) | RoleState::Candidate(role)) = &mut self.role else { return };
         // A granted vote overrides an earlier refusal from the same voter, because the candidate's log may have caught up since the refusal.
         *role.votes.entry(from).or_insert(granted) |= granted;
-        match quorum::poll_result(&membership, |node| role.votes.get(&node).copied()) {
-            PollResult::Won if stands => self.become_leader(),
-            PollResult::Won => self.campaign(Ground::Silence),
+        match quorum::vote_result(&membership, |node| role.votes.get(&node).copied()) {
+            VoteResult::Won if is_candidate => self.become_leader(),
+            VoteResult::Won => self.campaign(CampaignReason::ElectionTimeout),
             // Voters that have refused an early pre-vote grant it once they suspect the leader too.
-            PollResult::Lost if self.suspicion.is_some() => {}
-            PollResult::Lost => self.become_follower(None, "the election was lost"),
-            PollResult::Pending => {}
+            VoteResult::Lost if self.suspicion.is_some() => {}
+            VoteResult::Lost => self.become_follower(None, "the election was lost"),
+            VoteResult::Pending => {}
         }
     }
 
     /// A node votes once in a term, and only for a candidate whose log is at least as new as its own (thesis 3.6.1). Logs are compared by
     /// the term of the last entry first, then by its index.
-    pub(crate) fn on_vote_request(&mut self, from: NodeId, last: EntryId, ground: Ground, two_voters: bool) {
-        if self.withholds_vote(self.hard_state.term, ground) {
-            self.note_withheld(from);
-            return self.answer_vote(from, false);
+    pub(crate) fn on_vote_request(
+        &mut self,
+        from: NodeId,
+        last: EntryId,
+        reason: CampaignReason,
+        two_voters: bool,
+    ) {
+        if self.withholds_vote(self.hard_state.term, reason) {
+            self.emit_vote_withheld(from);
+            return self.send_vote_response(from, false);
         }
         let free = match self.hard_state.vote {
             _ if !self.may_vote(two_voters) => false,
             None => self.leader().is_none(),
             Some(voted_for) => voted_for == from,
         };
-        let refused = self.binding_last() > last;
-        if free && refused && self.donate(from, last) {
+        let refused = self.last_for_voting() > last;
+        if free && refused && self.send_vote_catch_up(from, last) {
             return;
         }
         if !free || refused {
-            return self.answer_vote(from, false);
+            return self.send_vote_response(from, false);
         }
         if self.hard_state.vote.is_none() {
             self.set_hard_state(HardState { vote: Some(from), ..self.hard_state });
             self.restart_election_timer();
         }
-        self.answer_vote(from, true);
+        self.send_vote_response(from, true);
         assert!(self.hard_state.vote == Some(from), "a vote is remembered before it is told");
     }
 
     /// Answers a vote request. A granted vote is sent only after it is durable.
-    pub(crate) fn answer_vote(&mut self, to: NodeId, granted: bool) {
-        let answer = Message::VoteResponse { granted, wall_ms: self.wall_ms };
-        if granted { self.promise(to, answer) } else { self.send(to, answer) }
+    pub(crate) fn send_vote_response(&mut self, to: NodeId, granted: bool) {
+        let response = Message::VoteResponse { granted, wall_ms: self.wall_ms };
+        if granted { self.send_after_sync(to, response) } else { self.send(to, response) }
     }
 
     /// Becomes the leader and appends a no-op, which commits the entries of earlier terms (thesis 3.6.2) and allows reads (6.4). No copy of an entry
@@ -277,28 +285,28 @@ impl Raft {
             unreachable!("only a candidate becomes leader")
         };
         assert!(self.hard_state.vote == Some(self.config.node), "a leader has voted for itself");
-        assert!(self.log.damage.is_none(), "a leader has all bytes of its log");
+        assert!(self.log.damage.is_empty(), "a leader has all bytes of its log");
         let clocks = std::mem::take(&mut role.clocks);
         self.role = RoleState::Leader(Box::new(Leader {
-            term_first: self.log.last.index.next(),
+            term_start_index: self.log.last.index.next(),
             // The time between two leaders does not count: the uptime may lag behind real time, but must never run ahead of it.
             uptime_start_ms: self.log.last_uptime_ms,
-            elected_us: self.promised.clock_us,
+            elected_us: self.lease_promises.clock_us,
             ..Leader::default()
         }));
         self.sync_peers();
-        clocks.into_iter().for_each(|(voter, wall_ms)| self.on_clock_shown(voter, 0, wall_ms));
-        self.fitness.passed = 0;
-        self.out.facts.push(Fact::BecameLeader(self.hard_state.term));
-        let noop = self.append_own(Payload::Noop, self.wall_ms);
+        clocks.into_iter().for_each(|(voter, wall_ms)| self.record_peer_clock(voter, 0, wall_ms));
+        self.health.skipped_elections = 0;
+        self.out.events.push(RaftEvent::BecameLeader(self.hard_state.term));
+        let noop = self.append_as_leader(Payload::Noop, self.wall_ms);
         assert!(noop.term == self.hard_state.term, "the first entry of a leader is of its own term");
     }
 
     /// Appends an entry of this leader, created when its wall clock showed `own_ms`. The timestamp is never lower than that of the entry
     /// before: it is the only clock for `apply`, and must not run backwards when the leader changes.
-    pub(crate) fn append_own(&mut self, payload: Payload, own_ms: u64) -> EntryId {
+    pub(crate) fn append_as_leader(&mut self, payload: Payload, own_ms: u64) -> EntryId {
         let id = EntryId { term: self.hard_state.term, index: self.log.last.index.next() };
-        let timestamp_ms = self.log_time(own_ms);
+        let timestamp_ms = self.entry_timestamp(own_ms);
         assert!(timestamp_ms >= self.log.last_timestamp_ms, "time never falls along the log");
         let uptime_ms = self.uptime_ms();
         assert!(uptime_ms >= self.log.last_uptime_ms, "the uptime never falls along the log");

@@ -16,7 +16,7 @@ use crate::types::{EntryId, Index, Term, WriteNumber};
 
 /// The log. Older entries are on disk only, but their terms are known here, as runs of equal terms.
 #[derive(Clone, Hash, Debug)]
-pub(crate) struct Log {
+pub(crate) struct RaftLog {
     /// The entry before the first one in the log: the last compacted entry, or `EntryId::ZERO`.
     pub(crate) base: EntryId,
     /// The last entry; `base` if the log is empty.
@@ -41,24 +41,24 @@ pub(crate) struct Log {
     persisted: Index,
     /// The first entry that has not been part of a write. Invariant: at most one past `last`.
     pub(crate) unwritten: Index,
-    pub(crate) writes: Writes,
+    pub(crate) writes: PendingWrites,
     /// The damaged entries of the log, and whether the snapshot is lost.
     pub(crate) damage: Damage,
 }
 
 /// The writes that are under way, in order of their numbers.
 #[derive(Clone, Default, Debug)]
-pub(crate) struct Writes(pub(crate) VecDeque<WriteUnderWay>);
+pub(crate) struct PendingWrites(pub(crate) VecDeque<PendingWrite>);
 
 /// Pending writes are deliberately left out of the hash. The simulator's state explorer identifies states by their hash, and compares pending writes
 /// separately.
-impl Hash for Writes {
+impl Hash for PendingWrites {
     fn hash<H: Hasher>(&self, _: &mut H) {}
 }
 
 /// A write that was handed to the disk and is not known to be durable.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub(crate) struct WriteUnderWay {
+pub(crate) struct PendingWrite {
     pub(crate) number: WriteNumber,
     /// Once this write is durable, the log is persisted up to this index. If the log is truncated before then, this index is lowered to exclude the
     /// removed entries.
@@ -67,15 +67,18 @@ pub(crate) struct WriteUnderWay {
     pub(crate) carries_log: bool,
 }
 
-impl Log {
+impl RaftLog {
     /// Builds the log from the state that was recovered from the disk.
     ///
     /// # Panics
     /// If the stored state is inconsistent, which the log's recovery must prevent.
-    pub(crate) fn new(stored: Stored, max_window_bytes: usize) -> Log {
+    pub(crate) fn new(stored: Stored, max_window_bytes: usize) -> RaftLog {
         let Stored { snapshot, base, term_starts, memberships, damaged, tail, last, .. } = stored;
-        let behind = snapshot.as_ref().map_or(base.index, |snapshot| snapshot.last.index);
-        assert!(damaged.iter().all(|id| id.index > behind && id.index <= last.index), "damage is in the log");
+        let covered_through = snapshot.as_ref().map_or(base.index, |snapshot| snapshot.last.index);
+        assert!(
+            damaged.iter().all(|id| id.index > covered_through && id.index <= last.index),
+            "damage is in the log"
+        );
         assert!(last >= base, "the log ends where it begins, or later");
         assert!(term_starts.is_sorted_by(|a, b| a.term < b.term && a.index < b.index), "runs of terms rise");
         match term_starts.first() {
@@ -93,7 +96,7 @@ impl Log {
         // Without an entry in memory, the last timestamp and uptime come from the snapshot.
         let (timestamp_ms, uptime_ms) =
             snapshot.map_or((0, 0), |snapshot| (snapshot.timestamp_ms, snapshot.uptime_ms));
-        Log {
+        RaftLog {
             base,
             last,
             last_timestamp_ms: tail.last().map_or(timestamp_ms, |entry| entry.timestamp_ms),
@@ -106,7 +109,7 @@ impl Log {
             max_window_bytes,
             persisted: last.index,
             unwritten: last.index.next(),
-            writes: Writes::default(),
+            writes: PendingWrites::default(),
             damage: Damage::new(damaged, stored.snapshot_lost.is_some()),
         }
     }
@@ -118,21 +121,21 @@ impl Log {
 
     /// The highest index that this node may acknowledge: the end of the log, or the index before the first entry whose bytes are missing; 0
     /// if the snapshot is lost.
-    pub(crate) fn at_hand(&self) -> Index {
-        self.last.index.min(self.damage.at_hand_through())
+    pub(crate) fn last_available(&self) -> Index {
+        self.last.index.min(self.damage.available_through())
     }
 
     /// Repairs a damaged entry with `entry`, a peer's copy. Any peer may supply the copy, because entries with equal term and index are identical
     /// (Log Matching). Returns whether the entry was missing.
-    pub(crate) fn cure(&mut self, entry: &Entry) -> bool {
-        if !self.damage.cure(entry) {
+    pub(crate) fn repair(&mut self, entry: &Entry) -> bool {
+        if !self.damage.repair(entry) {
             return false;
         }
         if let Payload::Membership(membership) = &entry.payload {
             // `self.memberships` may already contain this membership, if an earlier repair of this entry failed because the disk was full.
-            let place = self.memberships.partition_point(|(index, _)| *index < entry.id.index);
-            if self.memberships.get(place).is_none_or(|(index, _)| *index > entry.id.index) {
-                self.memberships.insert(place, (entry.id.index, Arc::clone(membership)));
+            let position = self.memberships.partition_point(|(index, _)| *index < entry.id.index);
+            if self.memberships.get(position).is_none_or(|(index, _)| *index > entry.id.index) {
+                self.memberships.insert(position, (entry.id.index, Arc::clone(membership)));
             }
         }
         if entry.id == self.last {
@@ -187,8 +190,8 @@ impl Log {
 
     /// The entry at `index`, if it is in memory.
     pub(crate) fn entry(&self, index: Index) -> Option<&Entry> {
-        let place = index.0.checked_sub(self.window_first().0)?;
-        self.window.get(usize::try_from(place).ok()?)
+        let position = index.0.checked_sub(self.window_first().0)?;
+        self.window.get(usize::try_from(position).ok()?)
     }
 
     /// Timestamp and uptime of the entry at `index`, if they are known.
@@ -201,7 +204,7 @@ impl Log {
 
     /// The last entry with an index of at most `id.index` and a term of at most `id.term`: the last position where this log may agree with
     /// a log that holds `id` (thesis 3.5, conflict hints). The base if there is none.
-    pub(crate) fn last_at_or_below(&self, id: EntryId) -> EntryId {
+    pub(crate) fn find_conflict_by_term(&self, id: EntryId) -> EntryId {
         let runs = self.term_starts.partition_point(|first| first.index <= id.index && first.term <= id.term);
         if runs == 0 {
             return self.base;
@@ -265,16 +268,16 @@ impl Log {
     pub(crate) fn compact(&mut self, base: EntryId) {
         assert!((self.base.index..=self.persisted).contains(&base.index), "compacted entries are durable");
         assert!(self.term_at(base.index) == Some(base.term), "the new base is an entry of the log");
-        self.let_go(base);
+        self.advance_base(base);
         // Keep the newest compacted membership: it is still in force at the start of the log.
         let covered = self.memberships.partition_point(|(index, _)| *index <= base.index);
         self.memberships.drain(..covered.saturating_sub(1));
     }
 
     /// Moves the start of the log to after `base`, and drops the entries and terms up to `base` from memory.
-    fn let_go(&mut self, base: EntryId) {
+    fn advance_base(&mut self, base: EntryId) {
         while self.window_first() <= base.index {
-            self.forget_first();
+            self.evict_first();
         }
         let first = base.index.next();
         let runs = self.term_starts.partition_point(|start| start.index <= first);
@@ -297,7 +300,7 @@ impl Log {
     pub(crate) fn install(&mut self, meta: &SnapshotMeta, durable: Index) {
         let last = meta.last;
         let keeps = self.term_at(last.index) == Some(last.term);
-        let restores = keeps && self.damage.state_lost;
+        let restores = keeps && self.damage.snapshot_lost;
         assert!(last.index > self.base.index || restores, "the log never begins earlier than it did");
         if !keeps || last == self.last {
             (self.last_timestamp_ms, self.last_uptime_ms) = (meta.timestamp_ms, meta.uptime_ms);
@@ -311,7 +314,7 @@ impl Log {
             self.damage = Damage::default();
         }
         self.damage.cover(last.index);
-        self.let_go(last);
+        self.advance_base(last);
         self.memberships.retain(|(index, _)| *index > last.index);
         self.memberships.insert(0, (meta.membership_index, Arc::clone(&meta.membership)));
         self.unwritten = self.unwritten.max(last.index.next());
@@ -328,7 +331,7 @@ impl Log {
     }
 
     /// How many writes are not known to be durable.
-    pub(crate) fn writes_under_way(&self) -> usize {
+    pub(crate) fn pending_writes(&self) -> usize {
         self.writes.0.len()
     }
 
@@ -346,24 +349,24 @@ impl Log {
         let through = entries.last().map_or(self.last.index, |entry| entry.id.index);
         self.unwritten = through.next();
         let carries_log = installs || !entries.is_empty();
-        self.writes.0.push_back(WriteUnderWay { number, through, carries_log });
+        self.writes.0.push_back(PendingWrite { number, through, carries_log });
         entries
     }
 
     /// Records the start of a disk write that contains no entries. The write may contain the term and the vote. Unwritten entries wait for a later write.
-    pub(crate) fn begin_write_without(&mut self, number: WriteNumber) {
+    pub(crate) fn begin_write_without_entries(&mut self, number: WriteNumber) {
         assert!(self.writes.0.back().is_none_or(|write| write.number < number), "write numbers only rise");
         let through = self.written_through();
-        self.writes.0.push_back(WriteUnderWay { number, through, carries_log: false });
+        self.writes.0.push_back(PendingWrite { number, through, carries_log: false });
     }
 
     /// Handles a write that failed because the disk is full; `from` is its number. Cancels this write and all later writes, and marks their entries
     /// as unwritten again. Returns whether the failed write contained more than the term and the vote.
-    pub(crate) fn on_refused(&mut self, from: WriteNumber) -> bool {
+    pub(crate) fn on_disk_full(&mut self, from: WriteNumber) -> bool {
         let refused = self.writes.0.iter().find(|write| write.number == from);
         let carried_log = refused.expect("a write that is refused is under way").carries_log;
         self.writes.0.truncate(self.writes.0.partition_point(|write| write.number < from));
-        self.damage.on_refused(from);
+        self.damage.on_disk_full(from);
         self.unwritten = self.written_through().max(self.base.index).next();
         assert!(self.unwritten <= self.last.index.next(), "entries that wait for a write are in the log");
         carried_log
@@ -371,21 +374,21 @@ impl Log {
 
     /// The last index up to which all entries are on disk or in a pending write.
     pub(crate) fn written_through(&self) -> Index {
-        let under_way = self.writes.0.back().map_or(Index(0), |write| write.through);
-        self.persisted.max(under_way)
+        let pending = self.writes.0.back().map_or(Index(0), |write| write.through);
+        self.persisted.max(pending)
     }
 
     /// Records that all writes up to `number` are durable. Returns whether any of them was still pending.
     pub(crate) fn on_persisted(&mut self, number: WriteNumber) -> bool {
-        let mut news = false;
+        let mut advanced = false;
         while self.writes.0.front().is_some_and(|write| write.number <= number) {
             let write = self.writes.0.pop_front().expect("it was looked at just now");
             self.persisted = self.persisted.max(write.through);
-            news = true;
+            advanced = true;
         }
         self.damage.on_persisted(number);
         assert!(self.persisted <= self.last.index, "nothing is persisted beyond the end of the log");
-        news
+        advanced
     }
 
     /// Drops the oldest entries from memory, but only if they are persisted and applied.
@@ -396,17 +399,17 @@ impl Log {
     pub(crate) fn evict(&mut self, applied: Index, replicated: Index) {
         let bound = applied.min(self.persisted);
         while self.window_bytes > self.max_window_bytes && self.window_first() <= bound {
-            self.forget_first();
+            self.evict_first();
         }
         let bound = bound.min(replicated);
         // Keep the entry at `bound` in memory: `validate.rs` needs its timestamp to validate the entry that follows it.
         while self.window_bytes > self.max_window_bytes / REPLICATED_DIVISOR && self.window_first() < bound {
-            self.forget_first();
+            self.evict_first();
         }
     }
 
     /// Removes the oldest entry from memory. That entry must already be committed.
-    fn forget_first(&mut self) {
+    fn evict_first(&mut self) {
         let bytes = self.window.pop_front().expect("the window holds an entry").window_bytes();
         self.window_bytes -= bytes;
         self.committed_bytes -= bytes;
@@ -423,7 +426,7 @@ impl Log {
             return Some(Vec::new());
         }
         let range = self.window_position(from)..=self.window_position(through);
-        Some(Entry::up_to_bytes(self.window.range(range), max_bytes))
+        Some(Entry::take_up_to_bytes(self.window.range(range), max_bytes))
     }
 
     /// The position of the entry at `index` in `window`.
@@ -441,7 +444,10 @@ impl Entry {
     }
 
     /// Clones the longest prefix of `entries` that fits into `max_bytes` bytes, but at least one entry if there is any.
-    pub(crate) fn up_to_bytes<'a>(entries: impl Iterator<Item = &'a Entry>, max_bytes: usize) -> Vec<Entry> {
+    pub(crate) fn take_up_to_bytes<'a>(
+        entries: impl Iterator<Item = &'a Entry>,
+        max_bytes: usize,
+    ) -> Vec<Entry> {
         let mut bytes = 0;
         let fits = |entry: &&Entry| {
             let is_first = bytes == 0;

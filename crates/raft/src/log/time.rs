@@ -19,7 +19,7 @@
 
 use std::collections::BTreeSet;
 
-use crate::event::Fact;
+use crate::event::RaftEvent;
 use crate::raft::Raft;
 use crate::replication::progress::Progress;
 use crate::role::RoleState;
@@ -29,22 +29,22 @@ use crate::types::NodeId;
 #[derive(Clone, PartialEq, Eq, Hash, Debug, Default)]
 pub(crate) struct Clocks {
     /// The latest time that the wall clocks of a quorum have reached, in milliseconds since 1970; 0 until a quorum has reported its clocks.
-    pub(crate) reached_ms: u64,
+    pub(crate) quorum_time_ms: u64,
     /// When the leader sent a heartbeat that a quorum has since answered, in milliseconds since the election. The answers carry the peers' wall clock
     /// readings. The leader uses this send time to compute the maximum age of those readings.
-    pub(crate) read_after_ms: u64,
-    /// The number and the send time of a heartbeat round. Once a quorum has answered that round, the send time is stored in `read_after_ms`.
+    pub(crate) sampled_after_ms: u64,
+    /// The number and the send time of a heartbeat round. Once a quorum has answered that round, the send time is stored in `sampled_after_ms`.
     pub(crate) timed_round: Option<(u64, u64)>,
     /// The round number of the last periodic heartbeat, and the leader's wall clock when it was sent. Used to tell whether a heartbeat response is
     /// recent enough to measure clock skew.
-    pub(crate) asked: (u64, u64),
+    pub(crate) periodic_round: (u64, u64),
     /// The members whose clocks were last reported as wrong.
-    pub(crate) off: BTreeSet<NodeId>,
+    pub(crate) skewed: BTreeSet<NodeId>,
 }
 
 /// The wall clock of a peer.
 #[derive(Copy, Clone, PartialEq, Eq, Hash, Debug)]
-pub(crate) struct Shown {
+pub(crate) struct ClockReading {
     /// The heartbeat round whose response carried the clock reading. Readings from older rounds are ignored.
     pub(crate) round: u64,
     /// The wall clock that the peer reported, in milliseconds since 1970. Network delay is not added: a lower bound of the peer's time is enough.
@@ -55,15 +55,15 @@ pub(crate) struct Shown {
 
 impl Raft {
     /// Updates the wall clock. Entries and answers carry it; no timer depends on it.
-    pub fn tell_wall(&mut self, wall_ms: u64) {
+    pub fn set_wall_clock(&mut self, wall_ms: u64) {
         self.wall_ms = wall_ms;
     }
 
     /// The timestamp of an entry that is created now, when this node's wall clock shows `own_ms`.
-    pub(crate) fn log_time(&self, own_ms: u64) -> u64 {
+    pub(crate) fn entry_timestamp(&self, own_ms: u64) -> u64 {
         let leader = self.role.lead();
         let (before, bound) = (self.log.last_timestamp_ms, self.config.max_clock_skew_ms);
-        let reached = leader.clocks.reached_ms;
+        let reached = leader.clocks.quorum_time_ms;
         // Timestamps advance at least half as fast as the cluster's uptime. Without this minimum, if the wall clocks jumped an hour ahead and back,
         // timestamps and timers would stop for an hour.
         //
@@ -75,32 +75,33 @@ impl Raft {
         // The clock readings from the peers may be old, for example after this process was suspended. If they are one minute old, allow a timestamp
         // up to one minute later than the readings. Otherwise the timestamp would be in the past, and a timeout that is counted from it would expire
         // early.
-        let age_ms = self.led_ms() - leader.clocks.read_after_ms;
+        let age_ms = self.ms_as_leader() - leader.clocks.sampled_after_ms;
         let ahead_ms = bound.max(age_ms);
         own_ms.clamp(reached.saturating_sub(bound), reached.saturating_add(ahead_ms)).max(slow)
     }
 
     /// The time that this leader would give to an entry now, in milliseconds since 1970. None if this node does not lead.
     pub fn next_entry_ms(&self) -> Option<u64> {
-        matches!(self.role, RoleState::Leader(_)).then(|| self.log_time(self.wall_ms))
+        matches!(self.role, RoleState::Leader(_)).then(|| self.entry_timestamp(self.wall_ms))
     }
 
     /// The uptime of an entry that is created now ([`Entry::uptime_ms`](crate::types::entry::Entry::uptime_ms)).
     pub(crate) fn uptime_ms(&self) -> u64 {
-        self.role.lead().uptime_start_ms.saturating_add(self.led_ms())
+        self.role.lead().uptime_start_ms.saturating_add(self.ms_as_leader())
     }
 
     /// For how many milliseconds this node has been the leader, by its monotonic clock.
-    pub(crate) fn led_ms(&self) -> u64 {
-        self.promised.clock_us.zip(self.role.lead().elected_us).map_or(0, |(now, start)| now - start) / 1_000
+    pub(crate) fn ms_as_leader(&self) -> u64 {
+        self.lease_promises.clock_us.zip(self.role.lead().elected_us).map_or(0, |(now, start)| now - start)
+            / 1_000
     }
 
     /// Records the wall clock from a peer's response to `round`. A `wall_ms` of 0 means that the peer does not know the time.
-    pub(crate) fn on_clock_shown(&mut self, from: NodeId, round: u64, wall_ms: u64) {
+    pub(crate) fn record_peer_clock(&mut self, from: NodeId, round: u64, wall_ms: u64) {
         let (own_ms, bound) = (self.wall_ms, self.config.max_clock_skew_ms);
         let RoleState::Leader(leader) = &mut self.role else { return };
         let Some(peer) = leader.peers.get_mut(&from) else { return };
-        if peer.clock.is_some_and(|shown| shown.round >= round) {
+        if peer.clock.is_some_and(|reading| reading.round >= round) {
             return;
         }
         if wall_ms == 0 {
@@ -109,48 +110,49 @@ impl Raft {
             return;
         }
         // An old response would give a wrong clock skew, so measure the skew only from a recent response. The age of the response is estimated as the
-        // time since the last periodic heartbeat (`asked_ms`). A response does not count as recent if it answers an earlier heartbeat, or if this
+        // time since the last periodic heartbeat (`sent_ms`). A response does not count as recent if it answers an earlier heartbeat, or if this
         // node's clock has jumped back.
-        let (asked, asked_ms) = leader.clocks.asked;
-        let age_ms = (asked > 0 && round >= asked).then(|| own_ms.checked_sub(asked_ms)).flatten();
+        let (periodic_round, sent_ms) = leader.clocks.periodic_round;
+        let age_ms =
+            (periodic_round > 0 && round >= periodic_round).then(|| own_ms.checked_sub(sent_ms)).flatten();
         let is_fresh = age_ms.is_some_and(|age_ms| age_ms <= bound / 2);
-        let skew_before = peer.clock.and_then(|shown| shown.skew_ms);
+        let skew_before = peer.clock.and_then(|reading| reading.skew_ms);
         let skew_ms = if is_fresh { Some(difference(wall_ms, own_ms)) } else { skew_before };
-        peer.clock = Some(Shown { round, wall_ms, skew_ms });
-        self.weigh_clocks();
+        peer.clock = Some(ClockReading { round, wall_ms, skew_ms });
+        self.update_quorum_time();
         if is_fresh {
-            self.judge_clock(from, wall_ms);
-            self.judge_clock(self.config.node, own_ms);
+            self.check_clock_skew(from, wall_ms);
+            self.check_clock_skew(self.config.node, own_ms);
         }
     }
 
     /// Computes the latest time that the wall clocks of a quorum have all reached. Runs on each tick, each new clock reading from a peer, and each
     /// membership change, but not for each entry.
-    pub(crate) fn weigh_clocks(&mut self) {
-        let shown = |peer: &Progress| peer.clock.map_or(0, |shown| shown.wall_ms);
-        let reached_ms = self.quorum_reached(&self.membership(), self.wall_ms, shown);
-        let round = |peer: &Progress| peer.clock.map_or(0, |shown| shown.round);
-        let answered = self.quorum_reached(&self.membership(), u64::MAX, round);
+    pub(crate) fn update_quorum_time(&mut self) {
+        let reading = |peer: &Progress| peer.clock.map_or(0, |reading| reading.wall_ms);
+        let quorum_time_ms = self.quorum_reached(&self.membership(), self.wall_ms, reading);
+        let round = |peer: &Progress| peer.clock.map_or(0, |reading| reading.round);
+        let acked = self.quorum_reached(&self.membership(), u64::MAX, round);
         let clocks = &mut self.role.lead_mut().clocks;
-        clocks.reached_ms = reached_ms;
-        if let Some((_, sent_ms)) = clocks.timed_round.take_if(|(round, _)| *round <= answered) {
-            clocks.read_after_ms = sent_ms;
+        clocks.quorum_time_ms = quorum_time_ms;
+        if let Some((_, sent_ms)) = clocks.timed_round.take_if(|(round, _)| *round <= acked) {
+            clocks.sampled_after_ms = sent_ms;
         }
     }
 
-    /// Compares the wall clock of `node` with the quorum's time. Reports a `Fact::Clock` when the skew becomes too large, and when it recovers.
-    fn judge_clock(&mut self, node: NodeId, wall_ms: u64) {
+    /// Compares the wall clock of `node` with the quorum's time. Reports a `RaftEvent::ClockSkew` when the skew becomes too large, and when it recovers.
+    fn check_clock_skew(&mut self, node: NodeId, wall_ms: u64) {
         let bound = self.config.max_clock_skew_ms;
         let clocks = &mut self.role.lead_mut().clocks;
-        let by_ms = difference(wall_ms, clocks.reached_ms);
-        let was_off = clocks.off.remove(&node);
+        let skew_ms = difference(wall_ms, clocks.quorum_time_ms);
+        let was_skewed = clocks.skewed.remove(&node);
         // Hysteresis: a wrong clock counts as correct again only when its skew falls to half of `max_clock_skew_ms`. Otherwise a clock near the limit
         // would be reported again and again.
-        let limit = if was_off { bound / 2 } else { bound };
-        let is_off = clocks.reached_ms > 0 && by_ms.unsigned_abs() > limit;
-        clocks.off.extend(is_off.then_some(node));
-        if is_off != was_off {
-            self.out.facts.push(Fact::Clock { node, by_ms, is_off });
+        let limit = if was_skewed { bound / 2 } else { bound };
+        let exceeds_limit = clocks.quorum_time_ms > 0 && skew_ms.unsigned_abs() > limit;
+        clocks.skewed.extend(exceeds_limit.then_some(node));
+        if exceeds_limit != was_skewed {
+            self.out.events.push(RaftEvent::ClockSkew { node, skew_ms, exceeds_limit });
         }
     }
 }

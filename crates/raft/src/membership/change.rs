@@ -7,9 +7,9 @@
 
 use std::collections::BTreeMap;
 
-use crate::types::{MAX_NODE_ID, NodeId};
 use crate::types::entry::Membership;
 use crate::types::level::Level;
+use crate::types::{MAX_NODE_ID, NodeId};
 
 /// A membership change that an operator can request.
 #[derive(Clone, PartialEq, Eq, Hash, Debug)]
@@ -39,18 +39,18 @@ pub enum Change {
 
 /// Why the leader refused a request of an operator: a change of the members, or a transfer of the leadership. Nothing was changed.
 #[derive(Clone, PartialEq, Eq, Hash, Debug)]
-pub enum ClusterRefusal {
+pub enum AdminRefusal {
     /// Another node leads, or no leader is known.
     NotLeader {
         /// The leader, if known.
         leader: Option<NodeId>,
     },
     /// The leader has not committed an entry of its own term yet, or is handing over the leadership. A retry after a moment can succeed.
-    NotYet,
+    LeaderNotReady,
     /// An earlier change is not complete.
-    UnderWay,
+    ChangeInProgress,
     /// The new node id would be above [`MAX_NODE_ID`], or more than `MAX_ID_STEP` above the highest id used so far.
-    IdInvalid,
+    InvalidId,
     /// The new node id is not higher than all ids used so far.
     IdUsed {
         /// The refused node id.
@@ -66,13 +66,13 @@ pub enum ClusterRefusal {
         by: NodeId,
     },
     /// The address is empty or longer than [`MAX_ADDRESS_BYTES`].
-    AddressInvalid,
+    InvalidAddress,
     /// The node is not a member, or not a voter where a voter is needed.
     NotMember(NodeId),
     /// The node cannot be removed, because it is the last voter.
     LastVoter,
-    /// There would be more than [`MAX_MEMBERS_COUNT`] members.
-    TooMany,
+    /// There would be more than [`MAX_MEMBERS`] members.
+    TooManyMembers,
     /// The voters after the change would have no quorum, because too many of them do not answer.
     NoQuorum {
         /// The voters that do not answer.
@@ -88,78 +88,78 @@ pub enum ClusterRefusal {
     /// The requested leader is not a voter.
     NotVoter(NodeId),
     /// Another leadership transfer is under way.
-    TransferUnderWay {
+    TransferInProgress {
         /// The target of the leadership transfer that is under way.
         to: NodeId,
     },
     /// No other voter can take over the leadership. Each one has been silent for an election timeout, or cannot accept entries.
-    NobodyElse,
+    NoSuccessor,
     /// The successor has not caught up and won an election within an election timeout. The old leader continues.
-    NotTakenOver {
+    TransferTimedOut {
         /// The node that failed to take over the leadership.
         to: NodeId,
     },
 }
 
-impl std::error::Error for ClusterRefusal {}
+impl std::error::Error for AdminRefusal {}
 
-impl std::fmt::Display for ClusterRefusal {
+impl std::fmt::Display for AdminRefusal {
     /// Writes the reason for the refusal as one sentence, with advice where possible.
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         match self {
-            ClusterRefusal::NotLeader { .. } => f.write_str("this node does not lead"),
-            ClusterRefusal::NotYet => {
+            AdminRefusal::NotLeader { .. } => f.write_str("this node does not lead"),
+            AdminRefusal::LeaderNotReady => {
                 f.write_str("the leader is new or is transferring the leadership: try again")
             }
-            ClusterRefusal::UnderWay => {
+            AdminRefusal::ChangeInProgress => {
                 f.write_str("an earlier membership change is not complete yet: try again later")
             }
-            ClusterRefusal::IdInvalid => write!(
+            AdminRefusal::InvalidId => write!(
                 f,
                 "node ids are numbers from 1 to {MAX_NODE_ID}, and a new one is at most {MAX_ID_STEP} above the last: leave the id out, and the \
                  node gets the next one"
             ),
-            ClusterRefusal::IdUsed { node, next } => write!(
+            AdminRefusal::IdUsed { node, next } => write!(
                 f,
                 "the id {} is not above all earlier ids, and ids are never reused: the next free id is {}",
                 node.get(),
                 next.get()
             ),
-            ClusterRefusal::AlreadyMember(node) => {
+            AdminRefusal::AlreadyMember(node) => {
                 write!(f, "node {} is a member already, with another address", node.get())
             }
-            ClusterRefusal::AddressUsed { by } => {
+            AdminRefusal::AddressUsed { by } => {
                 write!(f, "node {} has this address: use another address", by.get())
             }
-            ClusterRefusal::AddressInvalid => {
+            AdminRefusal::InvalidAddress => {
                 write!(f, "an address is host:port of 1 to {MAX_ADDRESS_BYTES} bytes")
             }
-            ClusterRefusal::NotMember(node) => {
+            AdminRefusal::NotMember(node) => {
                 write!(f, "node {} is not a member (a node to be replaced must be a voter)", node.get())
             }
-            ClusterRefusal::LastVoter => {
+            AdminRefusal::LastVoter => {
                 f.write_str("the last voter cannot be removed: add another voter first")
             }
-            ClusterRefusal::TooMany => write!(f, "a cluster has {MAX_MEMBERS_COUNT} members at most"),
-            ClusterRefusal::NoQuorum { silent } => {
+            AdminRefusal::TooManyMembers => write!(f, "a cluster has {MAX_MEMBERS} members at most"),
+            AdminRefusal::NoQuorum { silent } => {
                 f.write_str("this change would leave no quorum, because these nodes do not answer:")?;
                 silent.iter().try_for_each(|node| write!(f, " {}", node.get()))?;
                 f.write_str("; bring them back or remove them first")
             }
-            ClusterRefusal::LevelTooLow { level, max_level } => write!(
+            AdminRefusal::LevelTooLow { level, max_level } => write!(
                 f,
                 "the cluster is at feature level {level}, but the joining node supports at most {max_level}"
             ),
-            ClusterRefusal::NotVoter(node) => {
+            AdminRefusal::NotVoter(node) => {
                 write!(f, "node {} is not a voter, and only a voter can lead", node.get())
             }
-            ClusterRefusal::TransferUnderWay { to } => {
+            AdminRefusal::TransferInProgress { to } => {
                 write!(f, "the leadership is being handed to node {} already", to.get())
             }
-            ClusterRefusal::NobodyElse => {
+            AdminRefusal::NoSuccessor => {
                 f.write_str("no other voter answers, so none can take over the leadership")
             }
-            ClusterRefusal::NotTakenOver { to } => write!(
+            AdminRefusal::TransferTimedOut { to } => write!(
                 f,
                 "node {} did not take over within an election timeout: the old leader continues",
                 to.get()
@@ -175,73 +175,73 @@ impl Membership {
     }
 
     /// The highest node id that the cluster has used so far.
-    pub fn id_last(&self) -> u64 {
-        self.members().last().map_or(0, |node| node.get()).max(self.id_given)
+    pub fn highest_id(&self) -> u64 {
+        self.members().last().map_or(0, |node| node.get()).max(self.max_used_id)
     }
 
     /// Whether `node` has never been a member of this cluster and may still become one.
     pub fn is_unused(&self, node: NodeId) -> bool {
-        node.get() > self.id_last() || self.reserved_ids.contains(&node)
+        node.get() > self.highest_id() || self.reserved_ids.contains(&node)
     }
 
     /// The membership to append for `change`; a joint one if a voter is removed. `None` if there is nothing to change.
     ///
     /// # Errors
     /// If this membership does not allow the change.
-    pub fn after(&self, change: &Change) -> Result<Option<Membership>, ClusterRefusal> {
+    pub fn with_change(&self, change: &Change) -> Result<Option<Membership>, AdminRefusal> {
         if self.is_joint() {
-            return Err(ClusterRefusal::UnderWay);
+            return Err(AdminRefusal::ChangeInProgress);
         }
         match change {
             Change::Add { node, address, voter, replaces } => {
-                self.after_add(*node, address, *voter || replaces.is_some(), *replaces)
+                self.with_added(*node, address, *voter || replaces.is_some(), *replaces)
             }
             Change::Promote { node } if self.voters.contains(node) => Ok(None),
-            Change::Promote { node } if !self.learners.contains(node) => {
-                Err(ClusterRefusal::NotMember(*node))
-            }
+            Change::Promote { node } if !self.learners.contains(node) => Err(AdminRefusal::NotMember(*node)),
             Change::Promote { node } if self.promotions.contains_key(node) => Ok(None),
             Change::Promote { node } => {
                 let mut next = self.clone();
                 next.promotions.insert(*node, None);
                 Ok(Some(next))
             }
-            Change::Remove { node } => self.after_remove(*node).map(Some),
+            Change::Remove { node } => self.with_removed(*node).map(Some),
         }
     }
 
-    fn after_add(
+    fn with_added(
         &self,
         node: Option<NodeId>,
         address: &str,
         promote: bool,
         replaces: Option<NodeId>,
-    ) -> Result<Option<Membership>, ClusterRefusal> {
+    ) -> Result<Option<Membership>, AdminRefusal> {
         // A new node id must be higher than all earlier ids, but by at most `MAX_ID_STEP`. Otherwise one mistyped, huge id could use up all remaining ids.
-        let Some(lowest) = NodeId::checked(self.id_last() + 1) else { return Err(ClusterRefusal::IdInvalid) };
+        let Some(lowest) = NodeId::checked(self.highest_id() + 1) else {
+            return Err(AdminRefusal::InvalidId);
+        };
         let node = node.unwrap_or(lowest);
-        if node.get() > self.id_last().saturating_add(MAX_ID_STEP) {
-            return Err(ClusterRefusal::IdInvalid);
+        if node.get() > self.highest_id().saturating_add(MAX_ID_STEP) {
+            return Err(AdminRefusal::InvalidId);
         }
         if address.is_empty() || address.len() > MAX_ADDRESS_BYTES {
-            return Err(ClusterRefusal::AddressInvalid);
+            return Err(AdminRefusal::InvalidAddress);
         }
         if self.members().contains(&node) {
             // A node that joins with an empty directory assumes that it has lost data, so even a voter may repeat its request.
             let is_repeated = self.addresses.get(&node).is_some_and(|known| known == address);
-            return if is_repeated { Ok(None) } else { Err(ClusterRefusal::AlreadyMember(node)) };
+            return if is_repeated { Ok(None) } else { Err(AdminRefusal::AlreadyMember(node)) };
         }
         if !self.is_unused(node) {
-            return Err(ClusterRefusal::IdUsed { node, next: lowest });
+            return Err(AdminRefusal::IdUsed { node, next: lowest });
         }
         if let Some((by, _)) = self.addresses.iter().find(|(_, known)| *known == address) {
-            return Err(ClusterRefusal::AddressUsed { by: *by });
+            return Err(AdminRefusal::AddressUsed { by: *by });
         }
         if let Some(replaced) = replaces.filter(|replaced| !self.voters.contains(replaced)) {
-            return Err(ClusterRefusal::NotMember(replaced));
+            return Err(AdminRefusal::NotMember(replaced));
         }
-        if self.members().len() >= MAX_MEMBERS_COUNT {
-            return Err(ClusterRefusal::TooMany);
+        if self.members().len() >= MAX_MEMBERS {
+            return Err(AdminRefusal::TooManyMembers);
         }
         let mut next = self.clone();
         next.learners.insert(node);
@@ -249,23 +249,23 @@ impl Membership {
             next.promotions.insert(node, replaces);
         }
         next.addresses.insert(node, address.to_owned());
-        next.id_given = self.id_last().max(node.get());
+        next.max_used_id = self.highest_id().max(node.get());
         next.reserved_ids.remove(&node);
         Ok(Some(next))
     }
 
-    fn after_remove(&self, node: NodeId) -> Result<Membership, ClusterRefusal> {
+    fn with_removed(&self, node: NodeId) -> Result<Membership, AdminRefusal> {
         let mut next = self.clone();
-        next.id_given = self.id_last();
+        next.max_used_id = self.highest_id();
         if next.learners.remove(&node) {
-            next.drop_strangers();
+            next.prune_non_members();
             return Ok(next);
         }
         if !next.voters.remove(&node) {
-            return Err(ClusterRefusal::NotMember(node));
+            return Err(AdminRefusal::NotMember(node));
         }
         if next.voters.is_empty() {
-            return Err(ClusterRefusal::LastVoter);
+            return Err(AdminRefusal::LastVoter);
         }
         next.voters_outgoing.clone_from(&self.voters);
         Ok(next)
@@ -286,22 +286,22 @@ impl Membership {
         if let Some(replaced) = replaced {
             next.voters.remove(&replaced);
         }
-        next.id_given = self.id_last();
+        next.max_used_id = self.highest_id();
         next
     }
 
     /// The membership that ends joint consensus: the outgoing voter set is dropped.
     #[must_use]
-    pub fn left(&self) -> Membership {
+    pub fn leave_joint(&self) -> Membership {
         let mut next = self.clone();
-        next.id_given = self.id_last();
+        next.max_used_id = self.highest_id();
         next.voters_outgoing.clear();
-        next.drop_strangers();
+        next.prune_non_members();
         next
     }
 
     /// Cleans up after a membership change: drops the addresses of non-members, and cancels the planned promotions of nodes that are no longer learners.
-    fn drop_strangers(&mut self) {
+    fn prune_non_members(&mut self) {
         let members = self.members();
         self.addresses.retain(|node, _| members.contains(node));
         let (learners, voters) = (&self.learners, &self.voters);
@@ -328,12 +328,12 @@ impl Membership {
         let enters = self.is_joint() && self.voters_outgoing == before.voters && !before.is_joint();
         let leaves_or_keeps = !self.is_joint() && self.voters == before.voters;
         (enters || leaves_or_keeps)
-            && self.id_last() >= before.id_last()
+            && self.highest_id() >= before.highest_id()
             && self.reserved_ids.is_subset(&before.reserved_ids)
     }
 
     /// Whether the parts of this membership are consistent.
-    pub(crate) fn is_sound(&self) -> bool {
+    pub(crate) fn is_valid(&self) -> bool {
         let is_learner = |node: &NodeId| self.learners.contains(node);
         let members = self.members();
         !self.voters.is_empty()
@@ -351,4 +351,4 @@ pub const MAX_ID_STEP: u64 = 1 << 32;
 /// The longest address of a node, in bytes.
 pub const MAX_ADDRESS_BYTES: usize = 255;
 /// The maximum number of members after a change. Each heartbeat and each entry is sent to all of them.
-pub const MAX_MEMBERS_COUNT: usize = 31;
+pub const MAX_MEMBERS: usize = 31;

@@ -12,10 +12,10 @@
 use std::sync::Arc;
 
 use crate::election::transfer::Transfer;
-use crate::event::Fact;
-use crate::membership::change::{Change, ClusterRefusal};
+use crate::event::RaftEvent;
+use crate::membership::change::{AdminRefusal, Change};
 use crate::raft::Raft;
-use crate::ready::ClusterEnd;
+use crate::ready::AdminOutcome;
 use crate::replication::progress::Progress;
 use crate::role::RoleState;
 use crate::types::entry::{Membership, Payload};
@@ -25,7 +25,7 @@ use crate::types::{Index, NodeId};
 /// How a learner catches up (thesis 4.2.1): in rounds, each up to the last entry that the leader held when the round began. A learner is
 /// promoted after a round that took less than an election timeout: then it lacks few entries when it becomes a voter.
 #[derive(Copy, Clone, PartialEq, Eq, Hash, Debug)]
-pub(crate) struct CatchUp {
+pub(crate) struct CatchUpRound {
     /// The index that the learner must reach: the leader's last index when this round of catching up began (thesis 4.2.1).
     pub(crate) goal: Index,
     /// For how many ticks the catch-up round has lasted.
@@ -53,69 +53,70 @@ impl Raft {
     }
 
     /// Reports the members if they have changed since the end of the last turn.
-    pub(crate) fn tell_members(&mut self) {
+    pub(crate) fn emit_membership_change(&mut self) {
         let Some((index, members)) = self.newest_membership() else { return };
-        if index != self.members_told {
+        if index != self.reported_membership {
             let members = Arc::clone(members);
-            self.members_told = index;
-            self.out.facts.push(Fact::Members { index, members });
+            self.reported_membership = index;
+            self.out.events.push(RaftEvent::MembershipChanged { index, members });
         }
     }
 
     /// An operator requests a membership change.
     pub(crate) fn on_change(&mut self, ticket: u64, change: &Change) {
-        let next = match self.admit_change(change) {
+        let next = match self.validate_change(change) {
             Ok(Some(next)) => next,
             Ok(None) => {
                 let node = if let Change::Add { node, .. } = change { *node } else { None };
-                return self.out.ended.push((ticket, ClusterEnd::Done { node }));
+                return self.out.admin_outcomes.push((ticket, AdminOutcome::Done { node }));
             }
-            Err(refusal) => return self.out.ended.push((ticket, ClusterEnd::Refused(refusal))),
+            Err(refusal) => return self.out.admin_outcomes.push((ticket, AdminOutcome::Refused(refusal))),
         };
         let added = next.learners.difference(&self.membership().learners).next().copied();
         self.append_membership(next);
-        let before = self.role.lead_mut().asker.replace((ticket, added));
+        let before = self.role.lead_mut().pending_change.replace((ticket, added));
         assert!(before.is_none(), "one change at a time");
     }
 
     /// Checks that `change` is allowed now, and returns the membership to append; `None` if there is nothing to change.
-    fn admit_change(&self, change: &Change) -> Result<Option<Membership>, ClusterRefusal> {
+    fn validate_change(&self, change: &Change) -> Result<Option<Membership>, AdminRefusal> {
         let RoleState::Leader(leader) = &self.role else {
-            return Err(ClusterRefusal::NotLeader { leader: self.leader() });
+            return Err(AdminRefusal::NotLeader { leader: self.leader() });
         };
-        let committed_own = self.commit >= leader.term_first;
+        let committed_own = self.commit >= leader.term_start_index;
         if !committed_own || leader.transfer.is_some() {
-            return Err(ClusterRefusal::NotYet);
+            return Err(AdminRefusal::LeaderNotReady);
         }
-        if !self.is_membership_committed() || leader.asker.is_some() {
-            return Err(ClusterRefusal::UnderWay);
+        if !self.is_membership_committed() || leader.pending_change.is_some() {
+            return Err(AdminRefusal::ChangeInProgress);
         }
         // The first membership has no addresses. Add them from the settings, so that a new node cannot take the address of a founding member.
         let members = Membership::clone(&self.membership()).with_addresses(&self.config.addresses);
-        let Some(next) = members.after(change)? else { return Ok(None) };
+        let Some(next) = members.with_change(change)? else { return Ok(None) };
         if next.is_joint() {
-            self.check_alive(&next)?;
+            self.check_live_quorum(&next)?;
         }
         Ok(Some(next))
     }
 
     /// Refuses a change after which no quorum would answer: it could be neither completed nor undone.
-    fn check_alive(&self, next: &Membership) -> Result<(), ClusterRefusal> {
-        let is_alive =
-            |peer: &Progress| peer.silent_ticks < self.config.election_timeout_ticks && peer.loss.is_none();
+    fn check_live_quorum(&self, next: &Membership) -> Result<(), AdminRefusal> {
+        let is_alive = |peer: &Progress| {
+            peer.silent_ticks < self.config.election_timeout_ticks && peer.rollback.is_none()
+        };
         if self.quorum_reached(next, true, is_alive) {
             return Ok(());
         }
         let peers = &self.role.lead().peers;
         let is_silent =
             |voter: &NodeId| *voter != self.config.node && !peers.get(voter).is_some_and(is_alive);
-        Err(ClusterRefusal::NoQuorum { silent: next.voters.iter().copied().filter(is_silent).collect() })
+        Err(AdminRefusal::NoQuorum { silent: next.voters.iter().copied().filter(is_silent).collect() })
     }
 
     fn append_membership(&mut self, next: Membership) {
         let next = next.with_addresses(&self.config.addresses);
-        assert!(next.is_sound(), "a change leads from one sound membership to another");
-        self.append_own(Payload::Membership(Arc::new(next)), self.wall_ms);
+        assert!(next.is_valid(), "a change leads from one sound membership to another");
+        self.append_as_leader(Payload::Membership(Arc::new(next)), self.wall_ms);
         self.sync_peers();
     }
 
@@ -129,37 +130,37 @@ impl Raft {
             peers.entry(*member).or_insert_with(|| Progress::new(last));
         }
         for (node, peer) in peers {
-            peer.departing_ticks =
-                if members.contains(node) { None } else { peer.departing_ticks.or(Some(0)) };
-            let round = peer.catching_up.unwrap_or(CatchUp { goal: last, elapsed_ticks: 0 });
+            peer.ticks_since_removal =
+                if members.contains(node) { None } else { peer.ticks_since_removal.or(Some(0)) };
+            let round = peer.catching_up.unwrap_or(CatchUpRound { goal: last, elapsed_ticks: 0 });
             peer.catching_up = membership.promotions.contains_key(node).then_some(round);
         }
-        self.weigh_clocks();
+        self.update_quorum_time();
     }
 
     /// The leader calls this at the end of each turn. It takes the next step of a membership change, if a step is due.
-    pub(crate) fn drive_changes(&mut self) {
+    pub(crate) fn advance_membership_change(&mut self) {
         let RoleState::Leader(leader) = &self.role else { return };
-        if !self.is_membership_committed() || self.commit < leader.term_first {
+        if !self.is_membership_committed() || self.commit < leader.term_start_index {
             return;
         }
         let membership = self.membership();
         if membership.is_joint() {
             // During a leadership transfer, do not end the joint membership: the next leader will end it.
             if leader.transfer.is_none() {
-                self.append_membership(membership.left());
+                self.append_membership(membership.leave_joint());
             }
             return;
         }
-        if let Some((ticket, node)) = self.role.lead_mut().asker.take() {
-            self.out.ended.push((ticket, ClusterEnd::Done { node }));
+        if let Some((ticket, node)) = self.role.lead_mut().pending_change.take() {
+            self.out.admin_outcomes.push((ticket, AdminOutcome::Done { node }));
         }
         if !membership.is_voter(self.config.node) {
             // The committed membership no longer has this leader as a voter (thesis 4.2.2). The leader tries to transfer the leadership, and steps
             // down even if the transfer fails.
-            match self.transfer_target(None) {
+            match self.choose_successor(None) {
                 Ok(to) => self.prepare_transfer(Transfer::new(None, to, false)),
-                Err(ClusterRefusal::TransferUnderWay { .. }) => {}
+                Err(AdminRefusal::TransferInProgress { .. }) => {}
                 Err(_) => self.become_follower(None, "it was removed"),
             }
         } else if let Some(learner) = self.next_promotion(&membership) {
@@ -174,11 +175,13 @@ impl Raft {
             return None;
         }
         let has_caught_up = |peer: &Progress| {
-            let is_in_time = |round: &CatchUp| round.elapsed_ticks.max(peer.silent_ticks) < timeout;
+            let is_in_time = |round: &CatchUpRound| round.elapsed_ticks.max(peer.silent_ticks) < timeout;
             let round = peer.catching_up.filter(is_in_time);
-            round.is_some_and(|round| peer.counted() >= round.goal && peer.counted() > Index(0))
+            round.is_some_and(|round| {
+                peer.matched_for_quorum() >= round.goal && peer.matched_for_quorum() > Index(0)
+            })
         };
-        let fits = |learner: &NodeId| self.check_alive(&membership.promoted(*learner)).is_ok();
+        let fits = |learner: &NodeId| self.check_live_quorum(&membership.promoted(*learner)).is_ok();
         leader
             .peers
             .iter()
@@ -188,7 +191,7 @@ impl Raft {
 
     /// The feature level to which the cluster can be raised from `level`, because all members support it. `None` if there is no higher
     /// level, this node does not lead, or a member has been silent for an election timeout: that member may return with another binary.
-    pub fn features_of_all_above(&self, level: Level) -> Option<Level> {
+    pub fn next_feature_level(&self, level: Level) -> Option<Level> {
         let RoleState::Leader(leader) = &self.role else { return None };
         if level.includes(self.config.features) {
             // Fast path, taken in nearly every turn: this binary supports nothing above `level`.
@@ -197,13 +200,13 @@ impl Raft {
         let mut lowest = self.config.features;
         for member in self.membership().members().iter().filter(|member| **member != self.config.node) {
             let is_heard = |peer: &&Progress| peer.silent_ticks < self.config.election_timeout_ticks;
-            lowest = lowest.or_lower(leader.peers.get(member).filter(is_heard)?.features);
+            lowest = lowest.pointwise_min(leader.peers.get(member).filter(is_heard)?.features);
         }
-        Some(level.or_higher(lowest)).filter(|higher| *higher != level)
+        Some(level.pointwise_max(lowest)).filter(|higher| *higher != level)
     }
 
     /// Advances the timers of learners that are catching up, and of removed nodes to which the leader still sends.
-    pub(crate) fn on_changes_tick(&mut self, elapsed: u64) {
+    pub(crate) fn on_membership_tick(&mut self, elapsed: u64) {
         let (timeout, last) = (self.config.election_timeout_ticks, self.log.last.index);
         let is_committed = self.is_membership_committed();
         let RoleState::Leader(leader) = &mut self.role else { return };
@@ -211,20 +214,20 @@ impl Raft {
             if let Some(round) = &mut peer.catching_up {
                 round.elapsed_ticks = round.elapsed_ticks.saturating_add(elapsed);
                 if peer.matched >= round.goal && round.elapsed_ticks >= timeout {
-                    *round = CatchUp { goal: last, elapsed_ticks: 0 };
+                    *round = CatchUpRound { goal: last, elapsed_ticks: 0 };
                 }
             }
-            if let Some(ticks) = &mut peer.departing_ticks
+            if let Some(ticks) = &mut peer.ticks_since_removal
                 && is_committed
             {
                 *ticks = ticks.saturating_add(elapsed);
             }
         }
         // The leader sends to a removed node only for a limited time. Otherwise a removed node that never answers would stay a peer for ever.
-        let told_ticks = timeout.saturating_mul(TOLD_TIMEOUTS);
-        leader.peers.retain(|_, peer| peer.departing_ticks.is_none_or(|ticks| ticks < told_ticks));
+        let limit_ticks = timeout.saturating_mul(REMOVED_PEER_TIMEOUTS);
+        leader.peers.retain(|_, peer| peer.ticks_since_removal.is_none_or(|ticks| ticks < limit_ticks));
     }
 }
 
 /// The leader sends to a removed node for this many election timeouts, so that the node learns of its removal.
-const TOLD_TIMEOUTS: u64 = 2;
+const REMOVED_PEER_TIMEOUTS: u64 = 2;

@@ -14,19 +14,19 @@
 
 use std::collections::VecDeque;
 
-use crate::event::Fact;
+use crate::event::RaftEvent;
 use crate::raft::Raft;
 use crate::role::RoleState;
-use crate::types::message::Ground;
+use crate::types::message::CampaignReason;
 use crate::types::{NodeId, Term};
 
 /// The lease promises that forbid this node to vote for a time (`read/lease.rs`).
 #[derive(Copy, Clone, PartialEq, Eq, Hash, Debug, Default)]
-pub(crate) struct Promised {
+pub(crate) struct LeasePromises {
     /// The monotonic clock at the start of the turn. Invariant: never falls.
     pub(crate) clock_us: Option<u64>,
     /// Until this time the node gives no votes, because it has just started.
-    pub(crate) held_until_us: u64,
+    pub(crate) no_vote_until_us: u64,
     /// This node's latest promise to a leader not to vote for another node. It is not kept across a restart.
     pub(crate) leader: Promise,
 }
@@ -56,32 +56,32 @@ impl Lease {
         while self.rounds.front().is_some_and(|(_, sent_us)| sent_us.saturating_add(promise_us) < now_us) {
             self.rounds.pop_front();
         }
-        let apart_us = promise_us / MAX_ROUNDS_NOTED;
+        let apart_us = promise_us / MAX_RECORDED_ROUNDS;
         if self.rounds.back().is_none_or(|(_, sent_us)| sent_us.saturating_add(apart_us) < now_us) {
             self.rounds.push_back((round, now_us));
         }
-        assert!(self.rounds.len() as u64 <= MAX_ROUNDS_NOTED + 1, "the number of noted rounds is bounded");
+        assert!(self.rounds.len() as u64 <= MAX_RECORDED_ROUNDS + 1, "the number of noted rounds is bounded");
     }
 
     /// A lower bound for the send time of heartbeat `round`, in microseconds, if one is known.
     pub(crate) fn sent_us(&self, round: u64) -> Option<u64> {
-        self.rounds.iter().rev().find(|(noted, _)| *noted <= round).map(|(_, sent_us)| *sent_us)
+        self.rounds.iter().rev().find(|(recorded, _)| *recorded <= round).map(|(_, sent_us)| *sent_us)
     }
 }
 
 /// The limit on how many heartbeat send times the leader records during the length of one lease promise.
-const MAX_ROUNDS_NOTED: u64 = 32;
+const MAX_RECORDED_ROUNDS: u64 = 32;
 
 impl Raft {
     /// Records the monotonic clock at the beginning of a turn.
     pub(crate) fn on_clock(&mut self, monotonic_us: u64) {
-        assert!(self.promised.clock_us <= Some(monotonic_us), "the monotonic clock never falls");
-        if self.promised.clock_us.is_none() {
+        assert!(self.lease_promises.clock_us <= Some(monotonic_us), "the monotonic clock never falls");
+        if self.lease_promises.clock_us.is_none() {
             // The node has just started and has forgotten its lease promises. An old promise may still be valid, so the node waits for the duration
             // of one promise before it votes.
-            self.promised.held_until_us = monotonic_us.saturating_add(self.promise_us());
+            self.lease_promises.no_vote_until_us = monotonic_us.saturating_add(self.promise_us());
         }
-        self.promised.clock_us = Some(monotonic_us);
+        self.lease_promises.clock_us = Some(monotonic_us);
     }
 
     /// The length of this node's promises in microseconds; 0 without leases.
@@ -90,53 +90,54 @@ impl Raft {
     }
 
     /// Promises the leader, in response to heartbeat `round`, not to vote for another node. Returns the length of the promise in microseconds.
-    pub(crate) fn promise_leader(&mut self, round: u64) -> u64 {
-        let (Some(now_us), promise_us) = (self.promised.clock_us, self.promise_us()) else { return 0 };
-        let before = self.promised.leader;
+    pub(crate) fn grant_lease_promise(&mut self, round: u64) -> u64 {
+        let (Some(now_us), promise_us) = (self.lease_promises.clock_us, self.promise_us()) else { return 0 };
+        let before = self.lease_promises.leader;
         assert!(before.term <= self.hard_state.term, "no promise is to a leader of a later term");
         let (term, round) = (self.hard_state.term, round).max((before.term, before.round));
-        self.promised.leader = Promise { term, round, until_us: now_us.saturating_add(promise_us) };
+        self.lease_promises.leader = Promise { term, round, until_us: now_us.saturating_add(promise_us) };
         promise_us
     }
 
     /// Whether this node must not vote because it has just started. Before the restart, it may have promised a leader not to vote for a while.
-    pub(crate) fn holds_votes_after_start(&self) -> bool {
+    pub(crate) fn withholds_votes_after_start(&self) -> bool {
         if self.config.lease.is_none() {
             return false;
         }
-        self.promised.clock_us.is_none_or(|now_us| now_us < self.promised.held_until_us)
+        self.lease_promises.clock_us.is_none_or(|now_us| now_us < self.lease_promises.no_vote_until_us)
     }
 
-    /// Whether a lease promise forbids this node to vote or campaign in `term`. `ground` is the reason for the election.
-    pub(crate) fn withholds_vote(&self, term: Term, ground: Ground) -> bool {
+    /// Whether a lease promise forbids this node to vote or campaign in `term`. `reason` is the reason for the election.
+    pub(crate) fn withholds_vote(&self, term: Term, reason: CampaignReason) -> bool {
         if self.config.lease.is_none() {
             return false;
         }
-        let Some(now_us) = self.promised.clock_us else { return true };
-        if self.holds_votes_after_start() {
+        let Some(now_us) = self.lease_promises.clock_us else { return true };
+        if self.withholds_votes_after_start() {
             return true;
         }
-        let promised = self.promised.leader;
-        let is_void = match ground {
-            Ground::Silence | Ground::Operator => false,
+        let lease_promises = self.lease_promises.leader;
+        let is_released = match reason {
+            CampaignReason::ElectionTimeout | CampaignReason::Operator => false,
             // The previous leader asked for this election. This cancels the lease promises that this node gave to that leader in heartbeat rounds up
             // to `round`. It also cancels all promises to leaders of earlier terms.
-            Ground::Leader { round } => {
-                (promised.term, promised.round) <= (Term(term.0.saturating_sub(1)), round)
+            CampaignReason::Transfer { round } => {
+                (lease_promises.term, lease_promises.round) <= (Term(term.0.saturating_sub(1)), round)
             }
         };
-        now_us < promised.until_us && !is_void
+        now_us < lease_promises.until_us && !is_released
     }
 
     /// Reports that this node did not vote for `from` because of a lease promise.
-    pub(crate) fn note_withheld(&mut self, from: NodeId) {
-        let after_start = self.promised.clock_us.is_none_or(|now_us| now_us < self.promised.held_until_us);
-        self.out.facts.push(Fact::VoteWithheld { from, after_start });
+    pub(crate) fn emit_vote_withheld(&mut self, from: NodeId) {
+        let after_start =
+            self.lease_promises.clock_us.is_none_or(|now_us| now_us < self.lease_promises.no_vote_until_us);
+        self.out.events.push(RaftEvent::VoteWithheld { from, after_start });
     }
 
     /// Records the send time of the heartbeat round that begins in this turn. The lease is measured from that time.
-    pub(crate) fn note_round(&mut self) {
-        let (Some(now_us), promise_us) = (self.promised.clock_us, self.promise_us()) else { return };
+    pub(crate) fn record_round_start(&mut self) {
+        let (Some(now_us), promise_us) = (self.lease_promises.clock_us, self.promise_us()) else { return };
         let leader = self.role.lead_mut();
         if promise_us > 0 {
             leader.lease.on_round(leader.round, now_us, promise_us);
@@ -144,7 +145,7 @@ impl Raft {
     }
 
     /// Extends the leader's read lease. In its response to heartbeat `round`, a peer has promised not to vote for `promise_us` microseconds.
-    pub(crate) fn on_promised(&mut self, from: NodeId, round: u64, promise_us: u64) {
+    pub(crate) fn on_lease_promise(&mut self, from: NodeId, round: u64, promise_us: u64) {
         let Some(lease) = self.config.lease else { return };
         let leader = self.role.lead_mut();
         let (Some(sent_us), Some(progress)) = (leader.lease.sent_us(round), leader.peers.get_mut(&from))
@@ -159,9 +160,9 @@ impl Raft {
     /// vote. The leader always counts in that quorum, because it cannot vote for another node without stepping down.
     pub(crate) fn lease_until_us(&self) -> Option<u64> {
         let RoleState::Leader(leader) = &self.role else { return None };
-        let now_us = self.promised.clock_us.filter(|_| self.config.lease.is_some())?;
+        let now_us = self.lease_promises.clock_us.filter(|_| self.config.lease.is_some())?;
         // During a transfer another node may be elected at any moment.
-        if leader.transfer.is_some_and(|transfer| transfer.has_begun) {
+        if leader.transfer.is_some_and(|transfer| transfer.has_started) {
             return None;
         }
         let until_us = self.quorum_reached(&self.membership(), u64::MAX, |peer| peer.promised_until_us);
@@ -170,7 +171,7 @@ impl Raft {
 
     /// Discards the lease promises of all peers, because the leader is about to send `TimeoutNow`, which releases the voters from them. They stay
     /// void even if the transfer fails, because `TimeoutNow` may arrive late. Promises for later heartbeat rounds are valid again.
-    pub(crate) fn void_promises(&mut self) {
+    pub(crate) fn revoke_lease(&mut self) {
         let leader = self.role.lead_mut();
         // Forget the send times of all heartbeat rounds so far, so that late responses to them cannot renew the lease.
         leader.lease.rounds.clear();
@@ -179,7 +180,7 @@ impl Raft {
 
     /// The remaining time of the lease in microseconds, as of this turn; `None` without a lease.
     pub fn lease_left_us(&self) -> Option<u64> {
-        let now_us = self.promised.clock_us?;
+        let now_us = self.lease_promises.clock_us?;
         self.lease_until_us().map(|until_us| until_us.saturating_sub(now_us))
     }
 }

@@ -14,9 +14,9 @@ use crate::types::Index;
 
 /// Reads that wait at the leader.
 #[derive(Clone, Default, PartialEq, Eq, Hash, Debug)]
-pub(crate) struct Reads {
+pub(crate) struct ReadQueue {
     /// Reads that wait for a round to begin, oldest first.
-    pub(crate) held: Vec<u64>,
+    pub(crate) queued: Vec<u64>,
     /// Reads that wait for the answers to a round. Invariant: rounds rise strictly, indices never fall.
     pub(crate) rounds: VecDeque<ReadRound>,
     /// The number of waiting reads.
@@ -34,25 +34,25 @@ pub(crate) struct ReadRound {
     pub(crate) tickets: Vec<u64>,
 }
 
-impl Reads {
+impl ReadQueue {
     /// Queues a new read, which waits for the next heartbeat round.
-    pub(crate) fn hold(&mut self, ticket: u64) {
-        self.held.push(ticket);
+    pub(crate) fn enqueue(&mut self, ticket: u64) {
+        self.queued.push(ticket);
         self.len += 1;
     }
 
     /// Removes the reads that are not yet assigned to a heartbeat round, and returns their tickets.
-    pub(crate) fn take_held(&mut self) -> Vec<u64> {
-        assert!(self.held.len() <= self.len, "no read is served twice");
-        self.len -= self.held.len();
-        std::mem::take(&mut self.held)
+    pub(crate) fn take_queued(&mut self) -> Vec<u64> {
+        assert!(self.queued.len() <= self.len, "no read is served twice");
+        self.len -= self.queued.len();
+        std::mem::take(&mut self.queued)
     }
 
     /// Assigns all queued reads to the new heartbeat round `round`, with the commit index `index` as their read index.
     pub(crate) fn begin_round(&mut self, round: u64, index: Index) {
         assert!(self.rounds.back().is_none_or(|newest| newest.round < round), "rounds only rise");
         assert!(self.rounds.back().is_none_or(|newest| newest.index <= index), "commit indices never fall");
-        self.rounds.push_back(ReadRound { round, index, tickets: std::mem::take(&mut self.held) });
+        self.rounds.push_back(ReadRound { round, index, tickets: std::mem::take(&mut self.queued) });
     }
 
     /// Removes the reads that wait for heartbeat rounds up to `confirmed`, and returns the ticket and the read index of each.
@@ -70,7 +70,7 @@ impl Reads {
     /// Takes all waiting reads, which must be refused because this node no longer leads.
     pub(crate) fn drain(&mut self) -> Vec<u64> {
         let mut tickets: Vec<u64> = self.confirm(u64::MAX).into_iter().map(|(ticket, _)| ticket).collect();
-        tickets.append(&mut self.take_held());
+        tickets.append(&mut self.take_queued());
         assert!(self.len == 0, "every read is answered once");
         tickets
     }
@@ -87,7 +87,7 @@ impl Raft {
         if leader.reads.len >= self.config.max_reads_len {
             self.out.refused.push((ticket, Refusal::Overloaded));
         } else {
-            leader.reads.hold(ticket);
+            leader.reads.enqueue(ticket);
         }
     }
 
@@ -95,17 +95,17 @@ impl Raft {
     /// no-op of this term is committed: only then does the leader know the newest commit index (thesis 6.4).
     pub(crate) fn begin_read_round(&mut self) {
         let RoleState::Leader(leader) = &mut self.role else { return };
-        let knows_commit = self.commit >= leader.term_first;
-        if leader.reads.held.is_empty() || !knows_commit {
+        let knows_commit = self.commit >= leader.term_start_index;
+        if leader.reads.queued.is_empty() || !knows_commit {
             return;
         }
         assert!(self.log.term_at(self.commit) == Some(self.hard_state.term), "reads open with an own entry");
         let has_lease = self.lease_until_us().is_some();
         let leader = self.role.lead_mut();
         if has_lease {
-            let held = leader.reads.take_held();
-            self.out.leased.extend(held.into_iter().map(|ticket| (ticket, self.commit)));
-            self.note_read_time();
+            let queued = leader.reads.take_queued();
+            self.out.lease_reads.extend(queued.into_iter().map(|ticket| (ticket, self.commit)));
+            self.set_read_timestamp();
             return;
         }
         leader.reads.begin_round(leader.round + 1, self.commit);
@@ -116,14 +116,14 @@ impl Raft {
     /// Answers the reads whose round a quorum has confirmed. The leader counts as one of the quorum.
     pub(crate) fn serve_reads(&mut self) {
         let membership = self.membership();
-        let confirmed = |peer: &Progress| if peer.loss.is_none() { peer.confirmed_round } else { 0 };
+        let confirmed = |peer: &Progress| if peer.rollback.is_none() { peer.confirmed_round } else { 0 };
         let round = self.quorum_reached(&membership, u64::MAX, confirmed);
         self.out.reads.extend(self.role.lead_mut().reads.confirm(round));
-        self.note_read_time();
+        self.set_read_timestamp();
     }
 
     /// Sets the timestamp for the reads answered in this turn: the timestamp that a new entry would get now.
-    fn note_read_time(&mut self) {
-        self.out.read_ms = self.log_time(self.wall_ms);
+    fn set_read_timestamp(&mut self) {
+        self.out.read_ms = self.entry_timestamp(self.wall_ms);
     }
 }

@@ -1,10 +1,10 @@
 //! The follower's side of replication (thesis 3.5): the consistency check, truncation of conflicting entries, and how far a follower may
 //! commit. Every rule here holds for late, repeated and reordered messages.
 
-use crate::event::Fact;
+use crate::event::RaftEvent;
 use crate::raft::Raft;
 use crate::types::entry::Entry;
-use crate::types::message::{Loss, Message};
+use crate::types::message::{Message, Rollback};
 use crate::types::{EntryId, Index, NodeId};
 
 impl Raft {
@@ -13,14 +13,14 @@ impl Raft {
     ///
     /// # Panics
     /// If another node is known to lead this term. `validate.rs` drops the messages of a second leader before they get here.
-    pub(crate) fn hear_leader(&mut self, leader: NodeId) {
+    pub(crate) fn on_leader_contact(&mut self, leader: NodeId) {
         assert!(self.leader().is_none_or(|known| known == leader), "a term has one leader");
         if self.leader().is_none() {
             self.become_follower(Some(leader), "the leader of the term was heard");
         }
         self.election_elapsed_ticks = 0;
         self.suspicion = None;
-        self.fitness.passed = 0;
+        self.health.skipped_elections = 0;
     }
 
     /// Handles an append request with entries, or a probe without entries. If the log holds the entry at `prev`, the logs agree up to it
@@ -36,26 +36,29 @@ impl Raft {
         entries: Vec<Entry>,
         commit: Index,
     ) {
-        self.hear_leader(from);
+        self.on_leader_contact(from);
         if !self.may_acknowledge() {
             return;
         }
         if prev.index >= self.log.base.index && self.log.term_at(prev.index) != Some(prev.term) {
-            if prev.index > self.log.last.index && self.takes_nothing() {
+            if prev.index > self.log.last.index && self.is_append_blocked() {
                 return;
             }
-            let hint = self.log.last_at_or_below(prev);
+            let hint = self.log.find_conflict_by_term(prev);
             self.send(from, Message::AppendRejected { prev: prev.index, hint });
             return;
         }
         let offers_entries = !entries.is_empty();
         let covered = self.append_new(from, prev, entries);
         // After the last entry of this request the log may still hold entries of a deposed leader. They must not be committed.
-        self.commit_through(commit.min(covered));
+        self.commit_to(commit.min(covered));
         if covered > prev.index || !offers_entries {
             // Damaged entries count as matching the leader's log, because their terms and indices are known. But their content is missing on this
             // node. So acknowledge only the entries before the first damaged entry.
-            self.promise(from, Message::AppendResponse { matched: covered.min(self.log.at_hand()) });
+            self.send_after_sync(
+                from,
+                Message::AppendResponse { matched: covered.min(self.log.last_available()) },
+            );
         }
     }
 
@@ -68,8 +71,8 @@ impl Raft {
                 // Compacted entries cannot be compared. They were committed, so they count as equal to the leader's.
                 let is_equal = self.log.term_at(id.index) == Some(id.term);
                 if id.index <= self.log.base.index || is_equal {
-                    if is_equal && self.log.cure(&entry) {
-                        self.out.facts.push(Fact::Repaired { entries: 1, from });
+                    if is_equal && self.log.repair(&entry) {
+                        self.out.events.push(RaftEvent::EntriesRepaired { entries: 1, from });
                     }
                     covered = id.index;
                     continue;
@@ -79,8 +82,8 @@ impl Raft {
                     break;
                 }
                 self.log.truncate(id.index);
-                self.out.facts.push(Fact::Truncated { from: id.index });
-            } else if self.takes_nothing() {
+                self.out.events.push(RaftEvent::LogTruncated { from: id.index });
+            } else if self.is_append_blocked() {
                 // The in-memory window or the disk is full. Only the entries accepted so far are acknowledged.
                 break;
             }
@@ -92,7 +95,7 @@ impl Raft {
     }
 
     /// Whether the memory window or the disk is full, so that this node takes no more entries.
-    pub(crate) fn takes_nothing(&self) -> bool {
+    pub(crate) fn is_append_blocked(&self) -> bool {
         self.log.is_full() || self.is_paused()
     }
 
@@ -106,36 +109,36 @@ impl Raft {
         from: NodeId,
         commit: Index,
         round: u64,
-        asks_promise: bool,
-        (held, seal, loss): (EntryId, u64, Option<Loss>),
+        requests_lease: bool,
+        (last_acked, mac, rollback): (EntryId, u64, Option<Rollback>),
     ) {
-        self.hear_leader(from);
-        let holds = self.check_held(held, seal, loss);
+        self.on_leader_contact(from);
+        let holds = self.check_last_acked(last_acked, mac, rollback);
         if holds && commit <= self.log.last.index {
-            self.commit_through(commit);
-        } else if holds && held != EntryId::ZERO {
-            self.ignore(from, "the heartbeat commits what this node never acknowledged");
+            self.commit_to(commit);
+        } else if holds && last_acked != EntryId::ZERO {
+            self.drop_invalid(from, "the heartbeat commits what this node never acknowledged");
         }
-        let promise_us = if asks_promise { self.promise_leader(round) } else { 0 };
-        self.answer_heartbeat(from, round, promise_us);
+        let promise_us = if requests_lease { self.grant_lease_promise(round) } else { 0 };
+        self.send_heartbeat_response(from, round, promise_us);
     }
 
     /// Sends the response to heartbeat `round`. With round 0 the response confirms no heartbeat, and only reports the state of this node.
-    pub(crate) fn answer_heartbeat(&mut self, to: NodeId, round: u64, promise_us: u64) {
-        let answer = Message::HeartbeatResponse {
+    pub(crate) fn send_heartbeat_response(&mut self, to: NodeId, round: u64, promise_us: u64) {
+        let response = Message::HeartbeatResponse {
             round,
-            standing: self.standing(),
+            health: self.health_report(),
             wall_ms: self.wall_ms,
             features: self.config.features,
             promise_us,
-            loss: self.loss,
-            seal: self.seal(self.hard_state.term),
+            rollback_id: self.rollback_id,
+            mac: self.mac(self.hard_state.term),
         };
-        if self.is_behind() || self.behind_on_disk {
+        if self.is_rolled_back() || self.rolled_back_on_disk {
             // This response tells the leader whether to count this node, so it must remain true after a crash.
-            self.promise(to, answer);
+            self.send_after_sync(to, response);
         } else {
-            self.send(to, answer);
+            self.send(to, response);
         }
     }
 }

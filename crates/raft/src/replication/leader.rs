@@ -4,8 +4,8 @@ use bytes::Bytes;
 
 use crate::quorum;
 use crate::raft::Raft;
-use crate::ready::{Fetch, FetchFor, Refusal};
-use crate::replication::progress::{Progress, Sending};
+use crate::ready::{Fetch, FetchKind, Refusal};
+use crate::replication::progress::{Progress, ProgressState};
 use crate::role::RoleState;
 use crate::types::entry::{Entry, Membership, Payload};
 use crate::types::message::{Envelope, Message};
@@ -23,13 +23,13 @@ impl Raft {
         } else if self.is_paused() {
             Refusal::DiskFull
         } else if self.successor().is_some() {
-            Refusal::HandingOver
+            Refusal::TransferInProgress
         } else if command.len() > self.config.max_command_bytes {
             Refusal::TooLarge
         } else if over_budget || self.log.is_full() {
             Refusal::Overloaded
         } else {
-            let id = self.append_own(Payload::Command(command), timestamp_ms);
+            let id = self.append_as_leader(Payload::Command(command), timestamp_ms);
             self.out.accepted.push((ticket, id));
             return;
         };
@@ -70,7 +70,7 @@ impl Raft {
 
     /// Advances the leader's timers. Steps down without a quorum or if the disk hangs, and sends heartbeats when they are due.
     pub(crate) fn on_leader_tick(&mut self, elapsed: u64) {
-        self.weigh_clocks();
+        self.update_quorum_time();
         let timeout = self.config.election_timeout_ticks;
         let leader = self.role.lead_mut();
         for peer in leader.peers.values_mut() {
@@ -84,8 +84,9 @@ impl Raft {
         // Watching disk writes is not enough. If a disk read of unapplied entries hangs, these entries pile up in memory until the leader refuses all
         // proposals. Then it starts no new writes. So pending disk reads are watched too.
         let reads = self.reading_back || leader.peers.values().any(|peer| peer.fetching.is_some());
-        let owes = !leader.peers.is_empty() && (self.log.writes_under_way() > 0 || reads);
-        leader.disk_silent_ticks = if owes { leader.disk_silent_ticks.saturating_add(elapsed) } else { 0 };
+        let is_disk_busy = !leader.peers.is_empty() && (self.log.pending_writes() > 0 || reads);
+        leader.disk_silent_ticks =
+            if is_disk_busy { leader.disk_silent_ticks.saturating_add(elapsed) } else { 0 };
         let disk_hangs = leader.disk_silent_ticks >= timeout.saturating_mul(MAX_DISK_SILENT_TIMEOUTS);
         leader.heartbeat_elapsed_ticks = leader.heartbeat_elapsed_ticks.saturating_add(elapsed);
         let due = leader.heartbeat_elapsed_ticks >= self.config.heartbeat_ticks;
@@ -94,15 +95,15 @@ impl Raft {
         if self.quorum_silent_ticks(0) >= timeout {
             return self.become_follower(None, "no quorum answered within the election timeout");
         }
-        self.on_watch_tick(elapsed, disk_hangs && self.quorum_silent_ticks(u64::MAX) < timeout);
-        // Check the role again, because `on_watch_tick` may have made this leader step down.
+        self.check_leader_health(elapsed, disk_hangs && self.quorum_silent_ticks(u64::MAX) < timeout);
+        // Check the role again, because `check_leader_health` may have made this leader step down.
         if let RoleState::Leader(leader) = &mut self.role {
             if due {
-                leader.clocks.asked = (leader.round + 1, self.wall_ms);
+                leader.clocks.periodic_round = (leader.round + 1, self.wall_ms);
                 self.broadcast_heartbeat();
             }
             self.append_for_rejoin();
-            self.on_changes_tick(elapsed);
+            self.on_membership_tick(elapsed);
             self.on_transfer_tick(elapsed);
         }
     }
@@ -111,27 +112,28 @@ impl Raft {
     /// because the peer's later entries may come from a deposed leader (hashicorp/raft #695).
     pub(crate) fn broadcast_heartbeat(&mut self) {
         let (from, term, commit) = (self.config.node, self.hard_state.term, self.commit);
-        let (led_ms, leader) = (self.led_ms(), self.role.lead_mut());
+        let (ms_as_leader, leader) = (self.ms_as_leader(), self.role.lead_mut());
         leader.heartbeat_elapsed_ticks = 0;
         leader.round = leader.round.checked_add(1).expect("rounds are never 2^64");
-        leader.clocks.timed_round.get_or_insert((leader.round, led_ms));
-        let hands_over = leader.transfer.is_some_and(|transfer| transfer.has_begun);
-        let asks_promise = self.config.lease.is_some() && !hands_over;
+        leader.clocks.timed_round.get_or_insert((leader.round, ms_as_leader));
+        let is_transferring = leader.transfer.is_some_and(|transfer| transfer.has_started);
+        let requests_lease = self.config.lease.is_some() && !is_transferring;
         for (to, peer) in &leader.peers {
             // Send the id of the peer's last acknowledged entry, so that the peer can check that it still holds that entry. If the entry is compacted
             // here, its id is unknown: then the heartbeat carries a zero id and commit index 0.
-            let held = self.log.id_at(peer.matched).unwrap_or(EntryId::ZERO);
-            let capped = commit.min(held.index);
-            let (round, seal, loss) = (leader.round, peer.seal, peer.loss);
-            let message = Message::Heartbeat { commit: capped, round, asks_promise, held, seal, loss };
-            self.out.send.push(Envelope { from, to: *to, term, message });
+            let last_acked = self.log.id_at(peer.matched).unwrap_or(EntryId::ZERO);
+            let capped = commit.min(last_acked.index);
+            let (round, mac, rollback) = (leader.round, peer.mac, peer.rollback);
+            let message =
+                Message::Heartbeat { commit: capped, round, requests_lease, last_acked, mac, rollback };
+            self.out.messages.push(Envelope { from, to: *to, term, message });
         }
-        self.note_round();
-        self.urge_successor();
+        self.record_round_start();
+        self.advance_transfer();
     }
 
     /// Records that a peer has answered in this term, and returns its progress. `None` if this node does not lead or does not know the peer.
-    fn heard_peer(&mut self, from: NodeId) -> Option<&mut Progress> {
+    fn on_peer_contact(&mut self, from: NodeId) -> Option<&mut Progress> {
         let progress = self.role.peer_mut(from)?;
         progress.silent_ticks = 0;
         Some(progress)
@@ -140,38 +142,38 @@ impl Raft {
     /// A peer has all entries up to `matched` on its disk.
     pub(crate) fn on_append_response(&mut self, from: NodeId, matched: Index) {
         let (last, commit) = (self.log.last.index, self.commit);
-        let Some(progress) = self.heard_peer(from) else { return };
+        let Some(progress) = self.on_peer_contact(from) else { return };
         assert!(matched <= last, "a peer acknowledges only entries that it was sent");
         if progress.on_acknowledged(matched) {
             // An acknowledgement of entries that are already committed cannot advance the commit index.
             if matched > commit {
                 self.advance_commit();
             }
-            self.urge_successor();
+            self.advance_transfer();
         }
     }
 
     /// A peer lacks the entry before the ones that were sent, so the leader retries at a lower index. The peer's hint and the terms in the
     /// leader's log together skip a whole run of conflicting entries at a time (thesis 3.5).
     pub(crate) fn on_append_rejected(&mut self, from: NodeId, prev: Index, hint: EntryId) {
-        let found = self.log.last_at_or_below(hint);
+        let found = self.log.find_conflict_by_term(hint);
         // If the peer's conflict hint lies before the start of the leader's log, the peer needs compacted entries. In that case, lower the peer's
         // next index directly to a compacted entry. The leader then offers its snapshot without another probe.
         let is_compacted = found.index > hint.index || found.term > hint.term;
         let agreed = if is_compacted { hint.index.min(found.index.prev()) } else { found.index };
-        if let Some(progress) = self.heard_peer(from) {
+        if let Some(progress) = self.on_peer_contact(from) {
             progress.on_rejected(prev, agreed);
         }
     }
 
     /// Handles a heartbeat response: records the peer's clock and lease promise, probes for lost appends, and answers confirmed reads.
     pub(crate) fn on_heartbeat_response(&mut self, from: NodeId, round: u64, wall_ms: u64, promise_us: u64) {
-        self.on_clock_shown(from, round, wall_ms);
+        self.record_peer_clock(from, round, wall_ms);
         let RoleState::Leader(leader) = &self.role else { return };
         let newest_round = leader.round;
         assert!(round <= newest_round, "a peer answers rounds that began");
-        let Some(progress) = self.heard_peer(from) else { return };
-        if progress.on_round_answered(round) {
+        let Some(progress) = self.on_peer_contact(from) else { return };
+        if progress.on_round_acked(round) {
             // The peer answered a heartbeat, but not an earlier append: the append was lost, or the peer's disk is slow. Find out with an empty
             // append. The peer rejects it if entries are missing, and otherwise acknowledges it once they are durable.
             progress.sent_round = newest_round;
@@ -179,9 +181,9 @@ impl Raft {
             let prev = self.log.id_at(before).expect("entries that were sent to a peer are in the log");
             self.send(from, Message::AppendRequest { prev, entries: Vec::new(), commit: self.commit });
         }
-        self.on_promised(from, round, promise_us);
+        self.on_lease_promise(from, round, promise_us);
         self.serve_reads();
-        self.urge_successor();
+        self.advance_transfer();
     }
 
     /// Handles a report that messages to `peer` were dropped unsent: replication restarts after the peer's match index. The first probe waits until
@@ -189,7 +191,7 @@ impl Raft {
     pub(crate) fn on_dropped(&mut self, peer: NodeId) {
         if let Some(progress) = self.role.peer_mut(peer) {
             progress.next = progress.matched.next();
-            progress.sending = Sending::Probe { asked: true, bare: true };
+            progress.state = ProgressState::Probe { probe_sent: true, empty: true };
         }
     }
 
@@ -200,13 +202,13 @@ impl Raft {
     /// with a later entry of the current term (thesis 3.6.2).
     pub(crate) fn advance_commit(&mut self) {
         let persisted = self.log.persisted();
-        let held = self.quorum_reached(&self.membership(), persisted, Progress::counted);
-        assert!(held <= self.log.last.index, "no quorum holds more than the leader");
-        let is_own = self.log.term_at(held) == Some(self.hard_state.term);
-        if held > self.commit && is_own {
-            self.commit_through(held);
-            self.watch_disk();
-            self.role.lead_mut().watch.uncommitted_ticks = 0;
+        let quorum_index = self.quorum_reached(&self.membership(), persisted, Progress::matched_for_quorum);
+        assert!(quorum_index <= self.log.last.index, "no quorum holds more than the leader");
+        let is_own = self.log.term_at(quorum_index) == Some(self.hard_state.term);
+        if quorum_index > self.commit && is_own {
+            self.commit_to(quorum_index);
+            self.update_disk_lag();
+            self.role.lead_mut().health.uncommitted_ticks = 0;
         }
     }
 
@@ -218,29 +220,31 @@ impl Raft {
         for to in peers {
             // The loop ends: each message with entries counts toward the limit of unanswered messages, and a probe or a snapshot offer is sent only once.
             while let Some(progress) =
-                self.role.peer_mut(to).filter(|progress| progress.has_room(&self.config))
+                self.role.peer_mut(to).filter(|progress| progress.can_send(&self.config))
             {
                 let next = progress.next;
                 if next <= self.log.base.index {
-                    progress.on_behind_log();
+                    progress.become_snapshot();
                 }
                 let entries = self.log.entries(next, last, max_bytes);
-                match (&progress.sending, entries) {
-                    (Sending::Snapshot { .. }, _) => {
-                        progress.sending = Sending::Snapshot { offered: true };
+                match (&progress.state, entries) {
+                    (ProgressState::Snapshot { .. }, _) => {
+                        progress.state = ProgressState::Snapshot { offered: true };
                         progress.sent_round = round;
                         self.send(to, Message::SnapshotOffer { last: self.snapshot });
                     }
                     // If the entries are no longer in memory, the leader sends an empty probe. It reads entries from disk only after it has found
                     // where the peer's log matches its own.
-                    (Sending::Probe { bare: true, .. }, _) => self.send_entries(to, Vec::new()),
-                    (Sending::Probe { .. }, entries) => self.send_entries(to, entries.unwrap_or_default()),
-                    (Sending::Replicate { .. }, _) if next > last => break,
-                    (Sending::Replicate { .. }, Some(entries)) => self.send_entries(to, entries),
-                    (Sending::Replicate { .. }, None) => {
+                    (ProgressState::Probe { empty: true, .. }, _) => self.send_entries(to, Vec::new()),
+                    (ProgressState::Probe { .. }, entries) => {
+                        self.send_entries(to, entries.unwrap_or_default())
+                    }
+                    (ProgressState::Replicate { .. }, _) if next > last => break,
+                    (ProgressState::Replicate { .. }, Some(entries)) => self.send_entries(to, entries),
+                    (ProgressState::Replicate { .. }, None) => {
                         if progress.fetching.is_none() {
                             progress.fetching = Some(next);
-                            self.fetch(to, FetchFor::Append, next, last);
+                            self.fetch(to, FetchKind::Append, next, last);
                         }
                         break;
                     }
@@ -263,7 +267,7 @@ impl Raft {
     }
 
     /// Requests a disk read of entries for `peer` that are no longer in memory, from `from` up to `through` at most.
-    pub(crate) fn fetch(&mut self, peer: NodeId, purpose: FetchFor, from: Index, through: Index) {
+    pub(crate) fn fetch(&mut self, peer: NodeId, purpose: FetchKind, from: Index, through: Index) {
         let (through, max_bytes) =
             (through.min(self.log.window_first().prev()), self.config.max_append_bytes);
         self.out.fetches.push(Fetch { peer, purpose, from, through, max_bytes });
@@ -276,13 +280,13 @@ impl Raft {
         leader.disk_silent_ticks = 0;
         let Some(progress) = leader.peers.get_mut(&peer) else { return };
         let Some(from) = progress.fetching.take() else { return };
-        let fits = |(place, entry): (usize, &Entry)| {
-            let index = (place as u64).checked_add(from.0).map(Index);
+        let fits = |(position, entry): (usize, &Entry)| {
+            let index = (position as u64).checked_add(from.0).map(Index);
             index == Some(entry.id.index) && self.log.id_at(entry.id.index) == Some(entry.id)
         };
-        let wanted = from == progress.next && matches!(progress.sending, Sending::Replicate { .. });
+        let wanted = from == progress.next && matches!(progress.state, ProgressState::Replicate { .. });
         let wanted = !entries.is_empty() && wanted;
-        if wanted && entries.iter().enumerate().all(fits) && progress.has_room(&self.config) {
+        if wanted && entries.iter().enumerate().all(fits) && progress.can_send(&self.config) {
             self.send_entries(peer, entries);
         }
     }

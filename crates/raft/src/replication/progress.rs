@@ -6,10 +6,10 @@
 use std::collections::VecDeque;
 
 use crate::config::Config;
-use crate::log::time::Shown;
-use crate::membership::leader::CatchUp;
+use crate::log::time::ClockReading;
+use crate::membership::leader::CatchUpRound;
 use crate::types::level::Level;
-use crate::types::message::{Loss, Standing};
+use crate::types::message::{PeerHealth, Rollback};
 use crate::types::{EntryId, Index};
 
 /// The leader's view of one peer.
@@ -21,13 +21,13 @@ pub(crate) struct Progress {
     /// The next entry to send. Invariant: above `matched`.
     pub(crate) next: Index,
     /// How entries are sent to the peer: by probes, as a stream, or as a snapshot.
-    pub(crate) sending: Sending,
+    pub(crate) state: ProgressState,
     /// For how many ticks the peer has not answered.
     pub(crate) silent_ticks: u64,
     /// For how many ticks the peer has lacked entries and acknowledged none.
     pub(crate) stalled_ticks: u64,
     /// The peer's last report of its fitness to lead.
-    pub(crate) standing: Option<Standing>,
+    pub(crate) health: Option<PeerHealth>,
     /// The highest heartbeat round that the peer answered.
     pub(crate) confirmed_round: u64,
     /// The number of the heartbeat round at the last append or snapshot offer to the peer. Used to detect lost messages.
@@ -37,31 +37,31 @@ pub(crate) struct Progress {
     /// The index from which entries are being read back for this peer.
     pub(crate) fetching: Option<Index>,
     /// `Some` if the peer has reported that it lost data. Such a peer does not count toward the quorum for commits.
-    pub(crate) loss: Option<Loss>,
-    /// The leader's heartbeat round when the peer reported `loss`. Responses up to this round may come from the peer's previous incarnation.
-    pub(crate) loss_round: u64,
+    pub(crate) rollback: Option<Rollback>,
+    /// The leader's heartbeat round when the peer reported `rollback`. Responses up to this round may come from the peer's previous incarnation.
+    pub(crate) rollback_round: u64,
     /// A keyed hash of the term, computed by the peer. The leader sends it back in heartbeats, as proof that the peer has answered in this term. 0
     /// before the peer's first heartbeat response.
-    pub(crate) seal: u64,
+    pub(crate) mac: u64,
     /// The last wall clock that the peer has reported.
-    pub(crate) clock: Option<Shown>,
+    pub(crate) clock: Option<ClockReading>,
     /// The feature level that the peer's binary supports; 0 if the peer has not reported it.
     pub(crate) features: Level,
     /// The peer's current catch-up round, if the peer is a learner that waits for promotion.
-    pub(crate) catching_up: Option<CatchUp>,
+    pub(crate) catching_up: Option<CatchUpRound>,
     /// The ticks since the peer was removed from the members. The leader still sends it the entry that removed it.
-    pub(crate) departing_ticks: Option<u64>,
+    pub(crate) ticks_since_removal: Option<u64>,
 }
 
 /// How entries are sent to a peer.
 #[derive(Clone, PartialEq, Eq, Hash, Debug)]
-pub(crate) enum Sending {
+pub(crate) enum ProgressState {
     /// The leader does not know where the logs agree. It sends one message at a time (a probe).
     Probe {
         /// Whether a probe is unanswered. If so, the next probe waits until the peer answers that probe or a later heartbeat.
-        asked: bool,
+        probe_sent: bool,
         /// Whether the next probe carries no entries. Set after a message may have been lost, to avoid resending entries over a bad link.
-        bare: bool,
+        empty: bool,
     },
     /// The leader knows where the peer's log matches its own. It sends entries without waiting for answers, up to a limit on the number and the bytes
     /// of unanswered messages.
@@ -85,40 +85,46 @@ impl Progress {
     }
 
     /// The match index that counts for commits: `matched`, or 0 while the peer is behind.
-    pub(crate) fn counted(&self) -> Index {
-        if self.loss.is_some() { Index(0) } else { self.matched }
+    pub(crate) fn matched_for_quorum(&self) -> Index {
+        if self.rollback.is_some() { Index(0) } else { self.matched }
     }
 
     /// Handles a peer's report that it has lost log entries. If the report is new, the leader forgets which entries the peer has acknowledged.
     /// Returns whether the report is new.
     ///
     /// - `round`: the heartbeat round that the peer answered. A report from an old round is ignored.
-    /// - `number`: the peer gives each loss a new number. 0 means that the peer lacks nothing.
+    /// - `id`: the peer gives each loss a new number. 0 means that the peer lacks nothing.
     /// - `leader_round`: the leader's newest round.
     /// - `last`: the last entry of the leader's log, which is of its own term.
-    pub(crate) fn on_loss_told(&mut self, round: u64, number: u64, leader_round: u64, last: EntryId) -> bool {
-        let is_stale = round < self.confirmed_round || number == 0 && round <= self.loss_round;
-        if is_stale || number == self.loss.map_or(0, |loss| loss.number) {
+    pub(crate) fn on_rollback_report(
+        &mut self,
+        round: u64,
+        id: u64,
+        leader_round: u64,
+        last: EntryId,
+    ) -> bool {
+        let is_stale = round < self.confirmed_round || id == 0 && round <= self.rollback_round;
+        if is_stale || id == self.rollback.map_or(0, |rollback| rollback.id) {
             return false;
         }
-        let through = EntryId { index: last.index.next(), ..last };
-        self.loss = (number > 0).then_some(Loss { number, through });
-        self.loss_round = if number > 0 { leader_round } else { 0 };
-        if number > 0 {
+        let rejoin_at = EntryId { index: last.index.next(), ..last };
+        self.rollback = (id > 0).then_some(Rollback { id, rejoin_at });
+        self.rollback_round = if id > 0 { leader_round } else { 0 };
+        if id > 0 {
             // A delayed acknowledgement may raise `matched` again by mistake. Then the peer notices this in the next heartbeat, and reports a new loss.
             self.matched = Index(0);
             self.next = last.index.next();
             self.stalled_ticks = 0;
-            self.sending = Sending::default();
+            self.state = ProgressState::default();
         }
         true
     }
 
     /// How many messages with entries are unanswered, and the bytes of their entries.
     pub(crate) fn inflight(&self) -> (usize, usize) {
-        match &self.sending {
-            Sending::Probe { .. } | Sending::Snapshot { .. } => (0, 0),
-            Sending::Replicate { inflight, inflight_bytes } => (inflight.len(), *inflight_bytes),
+        match &self.state {
+            ProgressState::Probe { .. } | ProgressState::Snapshot { .. } => (0, 0),
+            ProgressState::Replicate { inflight, inflight_bytes } => (inflight.len(), *inflight_bytes),
         }
     }
 
@@ -127,17 +133,17 @@ impl Progress {
     /// Within a term an acknowledgement stays true however late it arrives, because the peer never truncates entries that it shares with
     /// this leader. So a late acknowledgement never lowers `matched`.
     pub(crate) fn on_acknowledged(&mut self, matched: Index) -> bool {
-        let news = matched > self.matched;
-        if news {
+        let advanced = matched > self.matched;
+        if advanced {
             self.stalled_ticks = 0;
         }
         self.matched = self.matched.max(matched);
-        match &mut self.sending {
-            Sending::Probe { .. } | Sending::Snapshot { .. } => {
+        match &mut self.state {
+            ProgressState::Probe { .. } | ProgressState::Snapshot { .. } => {
                 self.next = self.matched.next();
-                self.sending = Sending::Replicate { inflight: VecDeque::new(), inflight_bytes: 0 };
+                self.state = ProgressState::Replicate { inflight: VecDeque::new(), inflight_bytes: 0 };
             }
-            Sending::Replicate { inflight, inflight_bytes } => {
+            ProgressState::Replicate { inflight, inflight_bytes } => {
                 while inflight.front().is_some_and(|(last, _)| *last <= self.matched) {
                     let (_, bytes) = inflight.pop_front().expect("it was looked at just now");
                     *inflight_bytes -= bytes;
@@ -146,7 +152,7 @@ impl Progress {
             }
         }
         assert!(self.next > self.matched, "entries that a peer holds are never sent again");
-        news
+        advanced
     }
 
     /// Lowers the next index after the peer has rejected an append because it lacks the entry at `prev`. `agreed` is the last index at which the logs
@@ -154,48 +160,48 @@ impl Progress {
     ///
     /// Stale refusals are dropped: the probe has been answered since, or a later acknowledgement contradicts the refusal.
     pub(crate) fn on_rejected(&mut self, prev: Index, agreed: Index) {
-        let stale = match &self.sending {
-            Sending::Probe { .. } => prev.next() != self.next,
-            Sending::Replicate { .. } => prev >= self.next,
+        let stale = match &self.state {
+            ProgressState::Probe { .. } => prev.next() != self.next,
+            ProgressState::Replicate { .. } => prev >= self.next,
             // The peer needs a snapshot, so it no longer matters where the logs agree.
-            Sending::Snapshot { .. } => true,
+            ProgressState::Snapshot { .. } => true,
         };
         if stale || prev <= self.matched {
             return;
         }
         self.next = agreed.min(prev.prev()).max(self.matched).next();
-        self.sending = Sending::default();
+        self.state = ProgressState::default();
         assert!(self.next > self.matched, "entries that a peer holds are never sent again");
         assert!(self.next <= prev, "each refusal moves the question further back");
     }
 
     /// Switches to offering a snapshot, because the next entry for the peer is compacted.
-    pub(crate) fn on_behind_log(&mut self) {
-        if !self.wants_snapshot() {
-            self.sending = Sending::Snapshot { offered: false };
+    pub(crate) fn become_snapshot(&mut self) {
+        if !self.needs_snapshot() {
+            self.state = ProgressState::Snapshot { offered: false };
         }
     }
 
     /// Whether the peer needs a snapshot.
-    pub(crate) fn wants_snapshot(&self) -> bool {
-        matches!(self.sending, Sending::Snapshot { .. })
+    pub(crate) fn needs_snapshot(&self) -> bool {
+        matches!(self.state, ProgressState::Snapshot { .. })
     }
 
     /// Records that the peer answered heartbeat `round`. Returns whether the leader should send a probe, because an append that was sent before that
     /// heartbeat is still unanswered and may be lost.
-    pub(crate) fn on_round_answered(&mut self, round: u64) -> bool {
+    pub(crate) fn on_round_acked(&mut self, round: u64) -> bool {
         self.confirmed_round = self.confirmed_round.max(round);
         let overdue = round > self.sent_round;
-        match &mut self.sending {
-            Sending::Probe { asked, bare } => {
-                if overdue && *asked {
-                    *asked = false;
-                    *bare = true;
+        match &mut self.state {
+            ProgressState::Probe { probe_sent, empty } => {
+                if overdue && *probe_sent {
+                    *probe_sent = false;
+                    *empty = true;
                 }
                 false
             }
-            Sending::Replicate { inflight, .. } => overdue && !inflight.is_empty(),
-            Sending::Snapshot { offered } => {
+            ProgressState::Replicate { inflight, .. } => overdue && !inflight.is_empty(),
+            ProgressState::Snapshot { offered } => {
                 *offered &= !overdue;
                 false
             }
@@ -203,39 +209,39 @@ impl Progress {
     }
 
     /// Whether another message with entries may be sent.
-    pub(crate) fn has_room(&self, config: &Config) -> bool {
-        match &self.sending {
-            Sending::Probe { asked, .. } => !asked,
-            Sending::Replicate { inflight, inflight_bytes } => {
+    pub(crate) fn can_send(&self, config: &Config) -> bool {
+        match &self.state {
+            ProgressState::Probe { probe_sent, .. } => !probe_sent,
+            ProgressState::Replicate { inflight, inflight_bytes } => {
                 let has_bytes = *inflight_bytes < config.max_inflight_bytes;
                 inflight.len() < config.max_inflight_appends && has_bytes
             }
-            Sending::Snapshot { offered } => !offered,
+            ProgressState::Snapshot { offered } => !offered,
         }
     }
 
     /// Records that an append request was sent to the peer during heartbeat `round`. Its entries, if any, end at `last` and have `bytes` bytes.
     pub(crate) fn on_sent(&mut self, last: Index, bytes: usize, round: u64) {
         self.sent_round = round;
-        match &mut self.sending {
-            Sending::Probe { asked, .. } => {
-                assert!(!*asked, "one question at a time");
-                *asked = true;
+        match &mut self.state {
+            ProgressState::Probe { probe_sent, .. } => {
+                assert!(!*probe_sent, "one question at a time");
+                *probe_sent = true;
             }
-            Sending::Replicate { inflight, inflight_bytes } => {
+            ProgressState::Replicate { inflight, inflight_bytes } => {
                 assert!(last >= self.next, "a message in the stream carries entries");
                 inflight.push_back((last, bytes));
                 *inflight_bytes += bytes;
                 self.next = last.next();
             }
-            Sending::Snapshot { .. } => unreachable!("entries that are compacted are not sent"),
+            ProgressState::Snapshot { .. } => unreachable!("entries that are compacted are not sent"),
         }
     }
 }
 
-impl Default for Sending {
+impl Default for ProgressState {
     /// The initial state: the leader does not know where the peer's log matches its own, and has not yet sent a message to find out.
-    fn default() -> Sending {
-        Sending::Probe { asked: false, bare: false }
+    fn default() -> ProgressState {
+        ProgressState::Probe { probe_sent: false, empty: false }
     }
 }

@@ -1,7 +1,7 @@
 //! Snapshots in the protocol (thesis 5). If a follower needs entries that the leader has compacted, the leader offers a snapshot. The
 //! follower installs it and continues its log after it. The state itself travels outside of the protocol.
 
-use crate::event::Fact;
+use crate::event::RaftEvent;
 use crate::raft::Raft;
 use crate::role::RoleState;
 use crate::types::entry::HardState;
@@ -14,19 +14,19 @@ impl Raft {
     /// needs the snapshot, it passes the offer to the caller, which fetches the snapshot. A node that has lost its own snapshot ignores an offer that
     /// is too old to replace it.
     pub(crate) fn on_snapshot_offer(&mut self, from: NodeId, last: EntryId) {
-        self.hear_leader(from);
+        self.on_leader_contact(from);
         if !self.may_acknowledge() {
             return;
         }
         if self.log.term_at(last.index) == Some(last.term) {
             // This node's log matches the leader's log up to `last`. These entries are committed, because the leader's snapshot covers them.
-            self.commit_through(last.index);
+            self.commit_to(last.index);
         }
-        if self.lacks(last) {
-            self.out.offers.push((from, last));
-        } else if last.index <= self.log.at_hand() {
-            let matched = self.commit.min(self.log.at_hand());
-            self.promise(from, Message::AppendResponse { matched });
+        if self.needs_snapshot(last) {
+            self.out.snapshot_offers.push((from, last));
+        } else if last.index <= self.log.last_available() {
+            let matched = self.commit.min(self.log.last_available());
+            self.send_after_sync(from, Message::AppendResponse { matched });
         }
     }
 
@@ -47,10 +47,10 @@ impl Raft {
         }
         let leads = matches!(self.role, RoleState::Leader(_));
         if !leads && self.log.term_at(last.index) == Some(last.term) {
-            self.commit_through(last.index);
+            self.commit_to(last.index);
         }
         // A node with damaged entries or a lost snapshot may need the received snapshot even if its log reaches further.
-        let lacks = self.lacks(last);
+        let lacks = self.needs_snapshot(last);
         if leads || !lacks {
             self.out.refused_snapshot = Some(last);
             return;
@@ -64,9 +64,9 @@ impl Raft {
         self.applied = last.index;
         self.snapshot = last;
         self.install = Some(meta);
-        self.out.facts.push(Fact::Installed { last });
+        self.out.events.push(RaftEvent::SnapshotInstalled { last });
         if let Some(leader) = self.leader() {
-            self.promise(leader, Message::AppendResponse { matched: last.index });
+            self.send_after_sync(leader, Message::AppendResponse { matched: last.index });
         }
         assert!(self.log.base == last, "the log begins where the snapshot ends");
     }
@@ -89,7 +89,7 @@ impl Raft {
         self.log.compact(base);
         if let RoleState::Leader(leader) = &mut self.role {
             for progress in leader.peers.values_mut().filter(|progress| progress.next <= base.index) {
-                progress.on_behind_log();
+                progress.become_snapshot();
             }
         }
     }
@@ -108,7 +108,7 @@ impl Raft {
     /// the log were compacted further, the slowest peer would need a whole snapshot.
     pub fn slowest_peer(&self) -> Option<Index> {
         let RoleState::Leader(leader) = &self.role else { return None };
-        let reached = leader.peers.values().filter(|progress| !progress.wants_snapshot());
+        let reached = leader.peers.values().filter(|progress| !progress.needs_snapshot());
         reached.map(|peer| peer.matched).min()
     }
 }

@@ -5,8 +5,8 @@
 //! term and vote. Entries that could not be written stay in memory. The node tries to write them again, at growing intervals up to a bound.
 //! Once there is disk space, it continues as if its disk had been slow.
 
-use crate::event::Fact;
-use crate::membership::change::ClusterRefusal;
+use crate::event::RaftEvent;
+use crate::membership::change::AdminRefusal;
 use crate::raft::Raft;
 use crate::role::RoleState;
 use crate::types::message::{Envelope, Message};
@@ -20,9 +20,9 @@ pub(crate) struct Pause {
     /// The current interval between write attempts, in ticks. It doubles after each failed attempt, up to two election timeouts.
     pub(crate) waited_ticks: u64,
     /// The pending write that tests whether the disk has free space again.
-    pub(crate) trying: Option<WriteNumber>,
+    pub(crate) retry_write: Option<WriteNumber>,
     /// Whether the disk is too full even for the hard state (term and vote). If so, the node does not write the hard state until the next retry is due.
-    pub(crate) hard_state_waits: bool,
+    pub(crate) hard_state_blocked: bool,
 }
 
 impl Raft {
@@ -35,11 +35,11 @@ impl Raft {
     ///
     /// # Panics
     /// If no such write is under way.
-    pub(crate) fn on_no_room(&mut self, from: WriteNumber) {
+    pub(crate) fn on_disk_full(&mut self, from: WriteNumber) {
         assert!(from <= self.write_number, "only a write that was handed out is refused");
-        let carried_log = self.log.on_refused(from);
-        self.anew = true;
-        self.hard_state_is_new |= self.hard_state_write >= from;
+        let carried_log = self.log.on_disk_full(from);
+        self.after_disk_full = true;
+        self.hard_state_dirty |= self.hard_state_write >= from;
         if let Some((_, meta)) = self.installing.take_if(|(number, _)| *number >= from) {
             self.install = Some(meta);
         }
@@ -48,30 +48,30 @@ impl Raft {
         let pause = self.pause.get_or_insert(Pause {
             retry_in_ticks: shortest,
             waited_ticks: shortest,
-            trying: None,
-            hard_state_waits: false,
+            retry_write: None,
+            hard_state_blocked: false,
         });
-        if pause.trying.take_if(|trying| *trying >= from).is_some() {
+        if pause.retry_write.take_if(|retry_write| *retry_write >= from).is_some() {
             pause.waited_ticks = pause.waited_ticks.saturating_mul(2).min(longest);
             pause.retry_in_ticks = pause.waited_ticks;
         }
-        pause.hard_state_waits |= !carried_log;
+        pause.hard_state_blocked |= !carried_log;
         if !was_paused {
-            self.out.facts.push(Fact::Paused);
-            self.make_room_for_another();
+            self.out.events.push(RaftEvent::WritesPaused);
+            self.step_down_for_full_disk();
         }
         assert!(self.is_paused(), "a node whose disk is full pauses");
     }
 
     /// Gives up the leadership or the candidacy because the disk is full. A leader hands over if a successor is ready.
-    fn make_room_for_another(&mut self) {
+    fn step_down_for_full_disk(&mut self) {
         let leads = matches!(self.role, RoleState::Leader(_));
         if matches!(self.role, RoleState::Follower(_)) || leads && !self.is_paused() {
             return;
         }
-        match self.transfer_target(None) {
-            Ok(to) if self.can_take_over(to) => self.give_way(to, DISK_FULL),
-            Err(ClusterRefusal::TransferUnderWay { .. }) => {}
+        match self.choose_successor(None) {
+            Ok(to) if self.can_take_over(to) => self.yield_leadership(to, DISK_FULL),
+            Err(AdminRefusal::TransferInProgress { .. }) => {}
             // Become a follower at once. A candidate has no leadership to transfer. A leader does not wait for a successor to become ready, because
             // it cannot accept proposals while its disk is full.
             Ok(_) | Err(_) => self.become_follower(None, DISK_FULL),
@@ -84,7 +84,7 @@ impl Raft {
         if let Some(pause) = &mut self.pause {
             pause.retry_in_ticks = pause.retry_in_ticks.saturating_sub(elapsed);
         }
-        let waits = self.log_waits() || self.hard_state_is_new;
+        let waits = self.has_unwritten_log() || self.hard_state_dirty;
         if self.pause.is_some() && self.may_write_log() && !waits {
             // There is no write to retry, so stop treating the disk as full. The next write will show whether the disk has space.
             self.resume();
@@ -93,58 +93,59 @@ impl Raft {
 
     /// The ticks until the node retries a write that failed because the disk was full. `None` if no retry is needed, or a retry is already under way.
     pub(crate) fn next_pause_ticks(&self) -> Option<u64> {
-        let pause = self.pause.filter(|pause| pause.trying.is_none());
+        let pause = self.pause.filter(|pause| pause.retry_write.is_none());
         pause.map(|pause| pause.retry_in_ticks)
     }
 
     /// Whether a received snapshot, new entries or repaired entries wait for a write.
-    pub(crate) fn log_waits(&self) -> bool {
+    pub(crate) fn has_unwritten_log(&self) -> bool {
         self.install.is_some() || self.log.has_unwritten() || self.log.damage.has_unwritten()
     }
 
     /// Whether the next write may contain entries. While the disk is full, true only when a retry is due.
     pub(crate) fn may_write_log(&self) -> bool {
-        self.pause.is_none_or(|pause| pause.trying.is_none() && pause.retry_in_ticks == 0)
+        self.pause.is_none_or(|pause| pause.retry_write.is_none() && pause.retry_in_ticks == 0)
     }
 
     /// Whether the next write may contain term and vote.
     pub(crate) fn may_write_hard_state(&self) -> bool {
-        self.may_write_log() || self.pause.is_none_or(|pause| !pause.hard_state_waits)
+        self.may_write_log() || self.pause.is_none_or(|pause| !pause.hard_state_blocked)
     }
 
-    /// If the disk is full, stores `number` in `pause.trying`. The write with this number is a retry: its result shows whether the disk has space again.
-    pub(crate) fn on_trial(&mut self, number: WriteNumber) {
+    /// If the disk is full, stores `number` in `pause.retry_write`. The write with this number is a retry: its result shows whether the disk has space again.
+    pub(crate) fn mark_retry(&mut self, number: WriteNumber) {
         if let Some(pause) = &mut self.pause {
-            assert!(pause.trying.is_none(), "one trial at a time");
-            pause.trying = Some(number);
-            pause.hard_state_waits = false;
+            assert!(pause.retry_write.is_none(), "one trial at a time");
+            pause.retry_write = Some(number);
+            pause.hard_state_blocked = false;
         }
     }
 
     /// Called when all writes up to `number` are durable. If one of them was a retry after a full disk, the node resumes normal operation.
-    pub(crate) fn on_room(&mut self, number: WriteNumber) {
+    pub(crate) fn on_write_succeeded(&mut self, number: WriteNumber) {
         if self.installing.as_ref().is_some_and(|(write, _)| *write <= number) {
             self.installing = None;
         }
-        if self.pause.is_some_and(|pause| pause.trying.is_some_and(|trying| trying <= number)) {
+        if self.pause.is_some_and(|pause| pause.retry_write.is_some_and(|retry_write| retry_write <= number))
+        {
             self.resume();
         }
     }
 
     fn resume(&mut self) {
         self.pause = None;
-        self.out.facts.push(Fact::Resumed);
+        self.out.events.push(RaftEvent::WritesResumed);
     }
 
     /// While the disk is full, lowers outgoing acknowledgements to the last entry that is on disk or in a pending write. Drops messages
     /// that depend on a term, a vote or a snapshot that cannot be written.
-    pub(crate) fn cap_promises(&self, promises: &mut Vec<Envelope>) {
+    pub(crate) fn cap_to_written(&self, messages_after_sync: &mut Vec<Envelope>) {
         if self.pause.is_none() {
             return;
         }
         let through = self.log.written_through().min(self.log.damage.written_through());
-        let voids_vote = self.hard_state_is_new && !self.may_write_hard_state();
-        promises.retain_mut(|envelope| {
+        let voids_vote = self.hard_state_dirty && !self.may_write_hard_state();
+        messages_after_sync.retain_mut(|envelope| {
             if let Message::AppendResponse { matched } = &mut envelope.message {
                 *matched = (*matched).min(through);
                 return !voids_vote && self.install.is_none();
@@ -158,7 +159,7 @@ impl Raft {
     /// Entries that could not be written because the disk is full do not count. This is safe because this node never acknowledged them. If they
     /// counted, this node would refuse every candidate that lacks them. A node with a full disk cannot be a candidate itself, so the cluster could
     /// stay without a leader.
-    pub(crate) fn binding_last(&self) -> EntryId {
+    pub(crate) fn last_for_voting(&self) -> EntryId {
         if self.pause.is_none() || self.install.is_some() {
             return self.log.last;
         }

@@ -8,10 +8,10 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use crate::event::Fact;
+use crate::event::RaftEvent;
 use crate::quorum;
 use crate::raft::Raft;
-use crate::ready::FetchFor;
+use crate::ready::FetchKind;
 use crate::replication::progress::Progress;
 use crate::role::RoleState;
 use crate::types::entry::Entry;
@@ -24,7 +24,7 @@ pub(crate) struct Repair {
     /// The peer that has not yet answered the current repair request.
     pub(crate) asked: Option<NodeId>,
     /// The peers that are still to be asked in this repair round.
-    pub(crate) unasked: Vec<NodeId>,
+    pub(crate) remaining: Vec<NodeId>,
     /// Ticks since the last repair request, or since the end of the last repair round.
     pub(crate) elapsed_ticks: u64,
     /// The pause before the next repair round, in ticks.
@@ -57,8 +57,8 @@ impl Raft {
 
     /// If this node's log is damaged, records `from` as a peer to ask for repairs. The node cannot rely on its list of members alone, because the log
     /// entry with that list may be damaged too.
-    pub(crate) fn hear_for_repair(&mut self, from: NodeId) {
-        if !self.log.damage.is_none() && self.repair.heard.len() < MAX_HEARD_LEN {
+    pub(crate) fn record_repair_peer(&mut self, from: NodeId) {
+        if !self.log.damage.is_empty() && self.repair.heard.len() < MAX_HEARD_LEN {
             self.repair.heard.insert(from);
         }
     }
@@ -69,17 +69,17 @@ impl Raft {
             return None;
         }
         let due =
-            if self.repair.asked.is_some() { self.repair_answer_ticks() } else { self.repair.pause_ticks };
+            if self.repair.asked.is_some() { self.repair_timeout_ticks() } else { self.repair.pause_ticks };
         Some(due.saturating_sub(self.repair.elapsed_ticks))
     }
 
     /// Whether this node needs data from a peer: intact copies of damaged entries, or a replacement for a lost snapshot.
     fn wants_repair(&self) -> bool {
-        self.log.damage.state_lost || self.log.damage.missing().next().is_some()
+        self.log.damage.snapshot_lost || self.log.damage.missing().next().is_some()
     }
 
     /// For how many ticks this node waits for the answer to a repair request.
-    fn repair_answer_ticks(&self) -> u64 {
+    fn repair_timeout_ticks(&self) -> u64 {
         self.config.heartbeat_ticks.saturating_mul(2)
     }
 
@@ -92,11 +92,11 @@ impl Raft {
         peers.remove(&self.config.node);
         // The leader is the busiest node, so it gets the repair request last.
         let leader = self.leader();
-        self.repair.unasked = peers.into_iter().collect();
-        self.repair.unasked.sort_by_key(|peer| (Some(*peer) != leader, *peer));
+        self.repair.remaining = peers.into_iter().collect();
+        self.repair.remaining.sort_by_key(|peer| (Some(*peer) != leader, *peer));
         self.repair.progressed = false;
         self.repair.pause_ticks = self.repair.pause_ticks.saturating_mul(2).clamp(
-            self.repair_answer_ticks(),
+            self.repair_timeout_ticks(),
             self.config.election_timeout_ticks.saturating_mul(MAX_REPAIR_PAUSE_TIMEOUTS),
         );
         self.ask_next();
@@ -106,7 +106,7 @@ impl Raft {
     /// of missing entries.
     fn ask_next(&mut self) {
         self.repair.elapsed_ticks = 0;
-        self.repair.asked = self.repair.unasked.pop();
+        self.repair.asked = self.repair.remaining.pop();
         match self.repair.asked {
             Some(peer) => self.ask(peer),
             None if self.repair.progressed => self.repair.pause_ticks = 0,
@@ -122,28 +122,30 @@ impl Raft {
     }
 
     fn ask(&mut self, peer: NodeId) {
-        let state_behind = self.log.damage.state_lost.then_some(self.log.base);
-        self.send(peer, Message::RepairRequest { wanted: self.wanted(), state_behind });
+        let lost_snapshot = self.log.damage.snapshot_lost.then_some(self.log.base);
+        self.send(peer, Message::RepairRequest { wanted: self.wanted(), lost_snapshot });
     }
 
     /// Answers a peer's repair request, in any role and any term. This node sends the requested entries that it holds; both term and index must
     /// match. If this node has compacted the entries, it offers its snapshot instead.
-    pub(crate) fn on_repair_request(&mut self, from: NodeId, wanted: &[EntryId], behind: Option<EntryId>) {
-        if let Some(behind) = behind {
-            self.learn_from_lost_state(from, behind);
+    pub(crate) fn on_repair_request(&mut self, from: NodeId, wanted: &[EntryId], lost_base: Option<EntryId>) {
+        if let Some(lost_base) = lost_base {
+            self.on_peer_lost_snapshot(from, lost_base);
         }
         let held: Vec<EntryId> =
             wanted.iter().copied().take(MAX_REPAIR_IDS).filter(|id| self.holds(*id)).collect();
         let Some(first) = held.first() else {
-            return self.offer_state(from, wanted, behind);
+            return self.offer_snapshot(from, wanted, lost_base);
         };
         if first.index >= self.log.window_first() {
             let in_memory = held.iter().filter_map(|id| self.log.entry(id.index));
-            let entries = Entry::up_to_bytes(in_memory, self.config.max_append_bytes);
+            let entries = Entry::take_up_to_bytes(in_memory, self.config.max_append_bytes);
             return self.send(from, Message::RepairResponse { entries, snapshot: EntryId::ZERO });
         }
-        let consecutive =
-            held.iter().enumerate().take_while(|(place, id)| id.index.0 == first.index.0 + *place as u64);
+        let consecutive = held
+            .iter()
+            .enumerate()
+            .take_while(|(position, id)| id.index.0 == first.index.0 + *position as u64);
         let through = consecutive.last().map_or(first.index, |(_, id)| id.index);
         // If another disk read for a repair is under way, the request is dropped. The peer will retry.
         self.read_for(from, None, first.index, through);
@@ -151,68 +153,69 @@ impl Raft {
 
     /// Requests a disk read of entries to send to `peer`. Returns false if an earlier read of this kind is still under way.
     ///
-    /// If `donated_after` is `None`, the peer needs the entries to repair its log. Otherwise the peer is a candidate that lacks the entries, and its
-    /// log ends with `donated_after`.
+    /// If `catch_up_after` is `None`, the peer needs the entries to repair its log. Otherwise the peer is a candidate that lacks the entries, and its
+    /// log ends with `catch_up_after`.
     pub(crate) fn read_for(
         &mut self,
         peer: NodeId,
-        donated_after: Option<EntryId>,
+        catch_up_after: Option<EntryId>,
         from: Index,
         through: Index,
     ) -> bool {
         let is_free = self.repair.reading_for.is_none();
         if is_free {
-            self.repair.reading_for = Some((peer, donated_after));
-            self.fetch(peer, FetchFor::Repair, from, through);
+            self.repair.reading_for = Some((peer, catch_up_after));
+            self.fetch(peer, FetchKind::Repair, from, through);
         }
         is_free
     }
 
-    /// Handles a voter's report that it has lost its snapshot. `behind` is the last entry that the voter has compacted.
+    /// Handles a voter's report that it has lost its snapshot. `lost_base` is the last entry that the voter has compacted.
     ///
-    /// The voter once held the log up to `behind`, so the leader counts the report as one acknowledgement of these entries. As usual, a commit needs
+    /// The voter once held the log up to `lost_base`, so the leader counts the report as one acknowledgement of these entries. As usual, a commit needs
     /// acknowledgements from a quorum.
     ///
     /// Counting the report prevents a deadlock. The voter cannot send a normal acknowledgement until it gets a new snapshot. The leader cannot take
     /// that snapshot until it commits the entries.
-    fn learn_from_lost_state(&mut self, from: NodeId, behind: EntryId) {
+    fn on_peer_lost_snapshot(&mut self, from: NodeId, lost_base: EntryId) {
         let RoleState::Leader(leader) = &self.role else { return };
         let membership = self.membership();
-        if behind.index <= self.commit || !membership.is_voter(from) {
+        if lost_base.index <= self.commit || !membership.is_voter(from) {
             return;
         }
-        self.repair.covered.insert(from, behind);
+        self.repair.covered.insert(from, lost_base);
         let (node, persisted, log, covered) =
             (self.config.node, self.log.persisted(), &self.log, &self.repair.covered);
         let held = quorum::reached(&membership, |voter| {
             let lost = covered.get(&voter).filter(|last| log.id_at(last.index) == Some(**last));
-            let acknowledged = leader.peers.get(&voter).map_or(Index(0), Progress::counted);
+            let acknowledged = leader.peers.get(&voter).map_or(Index(0), Progress::matched_for_quorum);
             if voter == node { persisted } else { acknowledged.max(lost.map_or(Index(0), |last| last.index)) }
         });
-        let index = held.min(behind.index);
+        let index = held.min(lost_base.index);
         if index > self.commit {
             let last = self.log.id_at(index).expect("entries that a quorum holds are in the leader's log");
-            self.commit_through(index);
-            self.out.facts.push(Fact::CommittedElsewhere { last, by: from });
+            self.commit_to(index);
+            self.out.events.push(RaftEvent::CommitInferred { last, by: from });
         }
     }
 
     /// Whether this node can send the entry: it holds exactly this id, undamaged.
     fn holds(&self, id: EntryId) -> bool {
-        let is_at_hand = id.index <= self.log.persisted() || id.index >= self.log.window_first();
+        let is_available = id.index <= self.log.persisted() || id.index >= self.log.window_first();
         self.log.id_at(id.index) == Some(id)
-            && is_at_hand
+            && is_available
             && id.index > self.log.base.index
-            && !self.log.damage.is_hole(id.index)
+            && !self.log.damage.contains(id.index)
     }
 
     /// Answers a repair request for which this node sends no entries. Offers this node's snapshot if it covers the wanted entries. If the peer has
     /// lost its own snapshot and this node's is too old to replace it, asks the caller to take a new snapshot.
-    fn offer_state(&mut self, from: NodeId, wanted: &[EntryId], behind: Option<EntryId>) {
+    fn offer_snapshot(&mut self, from: NodeId, wanted: &[EntryId], lost_base: Option<EntryId>) {
         let (base, snapshot) = (self.log.base, self.snapshot);
         let is_covered = wanted.iter().any(|id| id.index <= base.index && id.index <= snapshot.index);
-        let gives_state = behind.is_some_and(|behind| behind.index <= snapshot.index);
-        self.out.snapshot_wanted |= !gives_state && behind.is_some_and(|behind| behind.index <= self.applied);
+        let gives_state = lost_base.is_some_and(|lost_base| lost_base.index <= snapshot.index);
+        self.out.snapshot_wanted |=
+            !gives_state && lost_base.is_some_and(|lost_base| lost_base.index <= self.applied);
         let snapshot = if is_covered || gives_state { snapshot } else { EntryId::ZERO };
         self.send(from, Message::RepairResponse { entries: Vec::new(), snapshot });
     }
@@ -221,7 +224,7 @@ impl Raft {
     pub(crate) fn on_fetched_for_repair(&mut self, peer: NodeId, entries: Vec<Entry>) {
         match self.repair.reading_for.take_if(|(reading_for, _)| *reading_for == peer) {
             Some((_, Some(_))) if entries.is_empty() => {}
-            Some((_, Some(prev))) => self.send(peer, Message::Donation { prev, entries }),
+            Some((_, Some(prev))) => self.send(peer, Message::VoteCatchUp { prev, entries }),
             Some((_, None)) | None => {
                 self.send(peer, Message::RepairResponse { entries, snapshot: EntryId::ZERO })
             }
@@ -231,15 +234,18 @@ impl Raft {
     /// Handles a peer's answer to a repair request. Only entries that are missing here under exactly the same id are taken. No further
     /// check is needed, because an id identifies one entry.
     pub(crate) fn on_repair_response(&mut self, from: NodeId, entries: &[Entry], snapshot: EntryId) {
-        let taken = entries.iter().filter(|entry| self.log.cure(entry)).count() as u64;
+        let taken = entries.iter().filter(|entry| self.log.repair(entry)).count() as u64;
         if taken > 0 {
             self.repair.progressed = true;
             self.repair.pause_ticks = 0;
-            self.out.facts.push(Fact::Repaired { entries: taken, from });
+            self.out.events.push(RaftEvent::EntriesRepaired { entries: taken, from });
         }
         let base = self.log.base;
-        if !self.log.damage.is_none() && snapshot.index > self.log.at_hand() && snapshot.index >= base.index {
-            self.out.offers.push((from, snapshot));
+        if !self.log.damage.is_empty()
+            && snapshot.index > self.log.last_available()
+            && snapshot.index >= base.index
+        {
+            self.out.snapshot_offers.push((from, snapshot));
         }
         if self.repair.asked != Some(from) {
             return;
@@ -255,28 +261,28 @@ impl Raft {
     }
 
     /// Whether this node needs a snapshot that ends with `last`: some of the entries that it covers are not committed here, or are damaged.
-    pub fn lacks(&self, last: EntryId) -> bool {
-        let has_all = last.index <= self.commit.min(self.log.at_hand());
+    pub fn needs_snapshot(&self, last: EntryId) -> bool {
+        let has_all = last.index <= self.commit.min(self.log.last_available());
         !has_all && last.index >= self.log.base.index
     }
 
-    /// If the log was damaged and is now fully repaired, resets the repair state and reports `Fact::Whole`.
-    pub(crate) fn notice_whole(&mut self, was_damaged: bool) {
-        if was_damaged && self.log.damage.is_none() {
+    /// If the log was damaged and is now fully repaired, resets the repair state and reports `RaftEvent::RepairCompleted`.
+    pub(crate) fn emit_if_repaired(&mut self, was_damaged: bool) {
+        if was_damaged && self.log.damage.is_empty() {
             self.repair = Repair { reading_for: self.repair.reading_for, ..Repair::default() };
-            self.out.facts.push(Fact::Whole);
+            self.out.events.push(RaftEvent::RepairCompleted);
         }
     }
 
     /// Reports what the disk had lost when this node started.
-    pub(crate) fn tell_damage(&mut self) {
+    pub(crate) fn emit_damage(&mut self) {
         let damage = &self.log.damage;
         if let Some((first, last)) = damage.range() {
             let entries = damage.len() as u64;
-            self.out.facts.push(Fact::Damaged { entries, first, last });
+            self.out.events.push(RaftEvent::DamageDetected { entries, first, last });
         }
-        if damage.state_lost {
-            self.out.facts.push(Fact::StateLost { behind: self.log.base });
+        if damage.snapshot_lost {
+            self.out.events.push(RaftEvent::SnapshotLost { base: self.log.base });
         }
     }
 }

@@ -6,7 +6,7 @@
 //! - *By the leader.* A heartbeat names the last entry that the follower has acknowledged in this term. A follower that does not hold that
 //!   entry has lost it.
 //! - *By any other node.* Each start of a node has a number and a random value, which peers write down. A peer refuses the connection of a
-//!   node that shows an older start than the known one ([`Input::OlderCopy`](crate::ready::Input::OlderCopy)). To give the peers
+//!   node that shows an older start than the known one ([`Input::RollbackDetected`](crate::ready::Input::RollbackDetected)). To give the peers
 //!   time for this, a node that has just started neither votes nor stands for election until all other voters have accepted it, or an
 //!   election timeout has passed.
 //!
@@ -24,19 +24,19 @@
 
 use std::collections::BTreeSet;
 
-use crate::event::Fact;
+use crate::event::RaftEvent;
 use crate::raft::Raft;
 use crate::role::RoleState;
 use crate::types::entry::{HardState, Payload};
-use crate::types::mac::seal;
-use crate::types::message::Loss;
+use crate::types::mac::mac;
+use crate::types::message::Rollback;
 use crate::types::{EntryId, NodeId, Term};
 
 /// A period in which this node does not vote (`storage/rollback.rs`). After a start, it gives the peers time to report that this node's data directory is an older
 /// copy. After a data loss is noticed, it lasts a whole election timeout: the node may be following an outdated leader, and needs time to hear from a
 /// newer one.
 #[derive(Clone, PartialEq, Eq, Hash, Debug)]
-pub(crate) struct Greeting {
+pub(crate) struct StartupGrace {
     /// The remaining length of the period in which this node does not vote, in ticks.
     pub(crate) left_ticks: u64,
     /// The peers that have accepted this node's connection.
@@ -46,14 +46,14 @@ pub(crate) struct Greeting {
 impl Raft {
     /// Begins the period in which a newly started node does not vote. Peers can use this time to report that the node's data directory is an older copy.
     ///
-    /// If the node already knows that it has lost data (`behind`), it also picks a new random id for its reports of that loss to the leader.
-    pub(crate) fn begin_greeting(&mut self) {
-        if self.hard_state.behind {
-            self.draw_loss();
+    /// If the node already knows that it has lost data (`rolled_back`), it also picks a new random id for its reports of that loss to the leader.
+    pub(crate) fn begin_startup_grace(&mut self) {
+        if self.hard_state.rolled_back {
+            self.new_rollback_id();
         }
-        let left_ticks = self.config.greeting_ticks;
+        let left_ticks = self.config.startup_grace_ticks;
         if left_ticks > 0 && !self.other_voters().is_empty() {
-            self.greeting = Some(Greeting { left_ticks, accepted_by: BTreeSet::new() });
+            self.startup_grace = Some(StartupGrace { left_ticks, accepted_by: BTreeSet::new() });
         }
     }
 
@@ -62,27 +62,27 @@ impl Raft {
     /// connection.
     pub(crate) fn on_accepted(&mut self, by: NodeId) {
         let voters = self.other_voters();
-        if let Some(greeting) = &mut self.greeting
+        if let Some(startup_grace) = &mut self.startup_grace
             && voters.contains(&by)
         {
-            greeting.accepted_by.insert(by);
-            if voters.iter().all(|voter| greeting.accepted_by.contains(voter)) {
-                self.greeting = None;
+            startup_grace.accepted_by.insert(by);
+            if voters.iter().all(|voter| startup_grace.accepted_by.contains(voter)) {
+                self.startup_grace = None;
             }
         }
     }
 
     /// Marks this node as behind: a peer remembers a later start of this node, so this node's data directory is an older copy.
-    pub(crate) fn on_older_copy(&mut self) {
-        if !self.hard_state.behind {
-            self.note_loss();
+    pub(crate) fn on_rollback_detected(&mut self) {
+        if !self.hard_state.rolled_back {
+            self.mark_rolled_back();
         }
     }
 
     /// Whether this node may vote: not during the wait after a start, and not while it is behind, unless the candidate is the only other voter. Only
     /// the candidate can tell, because this node's membership may be missing or outdated.
     pub(crate) fn may_vote(&self, two_voters: bool) -> bool {
-        self.may_stand() || self.greeting.is_none() && two_voters
+        self.is_eligible() || self.startup_grace.is_none() && two_voters
     }
 
     /// The other voter, if this node is one of exactly two and no change of voters is under way.
@@ -94,69 +94,77 @@ impl Raft {
 
     /// Whether this node may accept and acknowledge entries. While it is behind, the leader must first confirm that it does not count them.
     pub(crate) fn may_acknowledge(&self) -> bool {
-        !self.hard_state.behind || self.loss_known_in == Some(self.hard_state.term)
+        !self.hard_state.rolled_back || self.rollback_acked_in == Some(self.hard_state.term)
     }
 
     /// Whether this node may stand for election: the wait after its start is over, and it is not known to have lost acknowledged entries.
-    pub(crate) fn may_stand(&self) -> bool {
-        self.greeting.is_none() && !self.hard_state.behind
+    pub(crate) fn is_eligible(&self) -> bool {
+        self.startup_grace.is_none() && !self.hard_state.rolled_back
     }
 
     /// Whether this node is known to hold less than it acknowledged.
-    pub fn is_behind(&self) -> bool {
-        self.hard_state.behind
+    pub fn is_rolled_back(&self) -> bool {
+        self.hard_state.rolled_back
     }
 
     /// Whether this node is behind (it has lost acknowledged entries), and has persisted that flag.
-    pub fn is_behind_durably(&self) -> bool {
+    pub fn is_durably_rolled_back(&self) -> bool {
         let is_written = self.log.writes.0.front().is_none_or(|write| write.number > self.hard_state_write);
-        self.hard_state.behind && !self.hard_state_is_new && is_written
+        self.hard_state.rolled_back && !self.hard_state_dirty && is_written
     }
 
     /// Checks a heartbeat for signs that this node has lost entries, or has recovered them.
     ///
-    /// `held` is the last entry that this node has acknowledged to the leader in this term. If the log lacks this entry, the function returns false.
-    /// The node then marks itself as behind, but only if `seal` is valid. A valid seal proves that the node has answered a heartbeat of this term.
+    /// `last_acked` is the last entry that this node has acknowledged to the leader in this term. If the log lacks this entry, the function returns false.
+    /// The node then marks itself as behind, but only if `mac` is valid. A valid seal proves that the node has answered a heartbeat of this term.
     ///
-    /// `loss` is the leader's answer to a data loss that this node has reported. It names the entry up to which the node must catch up. Once that
-    /// entry is persisted and committed, the node clears its `behind` flag.
-    pub(crate) fn check_held(&mut self, held: EntryId, seal: u64, loss: Option<Loss>) -> bool {
-        if !self.agrees_at(held) {
-            if seal == self.seal(self.hard_state.term) {
-                self.note_loss();
+    /// `rollback` is the leader's answer to a data loss that this node has reported. It names the entry up to which the node must catch up. Once that
+    /// entry is persisted and committed, the node clears its `rolled_back` flag.
+    pub(crate) fn check_last_acked(
+        &mut self,
+        last_acked: EntryId,
+        mac: u64,
+        rollback: Option<Rollback>,
+    ) -> bool {
+        if !self.agrees_at(last_acked) {
+            if mac == self.mac(self.hard_state.term) {
+                self.mark_rolled_back();
             }
             return false;
         }
-        let Some(loss) = loss.filter(|loss| self.hard_state.behind && loss.number == self.loss) else {
+        let Some(rollback) =
+            rollback.filter(|rollback| self.hard_state.rolled_back && rollback.id == self.rollback_id)
+        else {
             return true;
         };
-        self.loss_known_in = Some(self.hard_state.term);
-        let is_held = loss.through.index <= self.log.persisted() && self.agrees_at(loss.through);
-        let is_settled = loss.through.index <= self.commit || self.only_other_voter() == self.leader();
+        self.rollback_acked_in = Some(self.hard_state.term);
+        let is_held = rollback.rejoin_at.index <= self.log.persisted() && self.agrees_at(rollback.rejoin_at);
+        let is_settled = rollback.rejoin_at.index <= self.commit || self.only_other_voter() == self.leader();
         if is_held && is_settled {
-            self.loss = 0;
+            self.rollback_id = 0;
             // The node may have voted in this term and lost that vote with its data. To prevent a second vote, record a vote for the current leader.
             let vote = self.hard_state.vote.or(self.leader());
-            self.hard_state = HardState { vote, behind: false, ..self.hard_state };
-            self.hard_state_is_new = true;
-            self.out.facts.push(Fact::CaughtUp { through: loss.through });
+            self.hard_state = HardState { vote, rolled_back: false, ..self.hard_state };
+            self.hard_state_dirty = true;
+            self.out.events.push(RaftEvent::Rejoined { through: rollback.rejoin_at });
         }
         true
     }
 
     /// The keyed hash of `term` that this node sends to the leader. The node can verify it even after it has lost entries.
-    pub(crate) fn seal(&self, term: Term) -> u64 {
-        seal(self.config.seal_key, [term.0, 0])
+    pub(crate) fn mac(&self, term: Term) -> u64 {
+        mac(self.config.mac_key, [term.0, 0])
     }
 
     /// Returns the reason to refuse a heartbeat if it is forged. A heartbeat counts as forged if both conditions hold:
-    /// - It claims that this node has acknowledged the entry `held`, but the log lacks that entry.
-    /// - It carries a keyed hash (`seal` is not 0), but this node did not create that hash for `term`.
+    /// - It claims that this node has acknowledged the entry `last_acked`, but the log lacks that entry.
+    /// - It carries a keyed hash (`mac` is not 0), but this node did not create that hash for `term`.
     ///
     /// The key of the hash is lost with the disk. So a node that is behind forgives the leader, and any node forgives the leaders of earlier terms.
-    pub(crate) fn refute_held(&self, term: Term, held: EntryId, seal: u64) -> Option<&'static str> {
-        let may_be_for_old_disk = self.hard_state.behind || term < self.hard_state.term;
-        let is_forged = !may_be_for_old_disk && !self.agrees_at(held) && seal != 0 && seal != self.seal(term);
+    pub(crate) fn refute_held(&self, term: Term, last_acked: EntryId, mac: u64) -> Option<&'static str> {
+        let may_be_for_old_disk = self.hard_state.rolled_back || term < self.hard_state.term;
+        let is_forged =
+            !may_be_for_old_disk && !self.agrees_at(last_acked) && mac != 0 && mac != self.mac(term);
         is_forged.then_some("the sender names an acknowledgement that this node never gave")
     }
 
@@ -166,18 +174,18 @@ impl Raft {
     }
 
     /// Marks this node as behind: it has lost acknowledged data. Unsent messages that wait for a write are dropped, because one may be a vote.
-    fn note_loss(&mut self) {
-        self.draw_loss();
-        if self.hard_state.behind {
+    fn mark_rolled_back(&mut self) {
+        self.new_rollback_id();
+        if self.hard_state.rolled_back {
             return;
         }
-        self.hard_state.behind = true;
-        self.hard_state_is_new = true;
-        self.promises.clear();
+        self.hard_state.rolled_back = true;
+        self.hard_state_dirty = true;
+        self.messages_after_sync.clear();
         // Forget a vote that was not handed to the disk yet: its message was just dropped, so no peer has seen the vote.
-        let (term, vote) = self.vote_handed;
+        let (term, vote) = self.submitted_vote;
         self.hard_state.vote = vote.filter(|_| term == self.hard_state.term);
-        self.out.facts.push(Fact::Behind { last: self.log.last });
+        self.out.events.push(RaftEvent::RollbackDetected { last: self.log.last });
         if !matches!(self.role, RoleState::Follower(_)) {
             self.become_follower(None, "its data directory is an older copy");
         }
@@ -185,17 +193,17 @@ impl Raft {
 
     /// Picks a new random id for reporting this node's data loss to the leader. The leader repeats the id in its answers, so the node can ignore
     /// answers to earlier reports.
-    fn draw_loss(&mut self) {
-        self.loss = 1 + self.rng.below(MAX_LOSS_NUMBER);
-        self.loss_known_in = None;
+    fn new_rollback_id(&mut self) {
+        self.rollback_id = 1 + self.rng.below(MAX_ROLLBACK_ID);
+        self.rollback_acked_in = None;
     }
 
     /// Handles the data loss report in a peer's response to heartbeat `round`. If the peer has lost acknowledged entries, `number` is a random id of
     /// that loss. Otherwise `number` is 0.
-    pub(crate) fn on_loss_told(&mut self, from: NodeId, round: u64, number: u64) {
+    pub(crate) fn on_rollback_report(&mut self, from: NodeId, round: u64, id: u64) {
         let RoleState::Leader(leader) = &mut self.role else { return };
         let Some(progress) = leader.peers.get_mut(&from) else { return };
-        if progress.on_loss_told(round, number, leader.round, self.log.last) && number == 0 {
+        if progress.on_rollback_report(round, id, leader.round, self.log.last) && id == 0 {
             // The peer has caught up, so its acknowledgements count for the commit index again.
             self.advance_commit();
         }
@@ -205,13 +213,16 @@ impl Raft {
     /// bounds the entries that a faulty peer can cause.
     pub(crate) fn append_for_rejoin(&mut self) {
         let (leader, last) = (self.role.lead(), self.log.last.index);
-        let is_needed =
-            leader.peers.values().filter_map(|peer| peer.loss).any(|loss| loss.through.index > last);
-        if is_needed && leader.transfer.is_none() && !self.takes_nothing() {
-            self.append_own(Payload::Noop, self.wall_ms);
+        let is_needed = leader
+            .peers
+            .values()
+            .filter_map(|peer| peer.rollback)
+            .any(|rollback| rollback.rejoin_at.index > last);
+        if is_needed && leader.transfer.is_none() && !self.is_append_blocked() {
+            self.append_as_leader(Payload::Noop, self.wall_ms);
         }
     }
 }
 
 /// The upper limit for the random id that a node puts into its report of a data loss. It is below `MAX_NUMBER`, the largest number that the codec accepts.
-const MAX_LOSS_NUMBER: u64 = 1 << 61;
+const MAX_ROLLBACK_ID: u64 = 1 << 61;

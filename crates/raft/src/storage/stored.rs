@@ -44,7 +44,7 @@ impl Stored {
     ///
     /// # Panics
     /// If the entries are not consecutive from index 1, or their terms fall.
-    pub fn of_entries(hard_state: HardState, entries: Vec<Entry>) -> Stored {
+    pub fn from_entries(hard_state: HardState, entries: Vec<Entry>) -> Stored {
         let mut stored = Stored {
             hard_state,
             snapshot: None,
@@ -73,6 +73,6 @@ impl Stored {
 
     /// The stored state of a founding member of a new cluster: a log with only the bootstrap entry.
     pub fn bootstrap(membership: Membership) -> Stored {
-        Stored::of_entries(HardState::default(), vec![Entry::bootstrap(membership)])
+        Stored::from_entries(HardState::default(), vec![Entry::bootstrap(membership)])
     }
 }

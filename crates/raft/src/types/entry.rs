@@ -48,9 +48,9 @@ pub struct Membership {
     pub promotions: BTreeMap<NodeId, Option<NodeId>>,
     /// The addresses of members that joined by a change. The initial members know each other's addresses from their settings.
     pub addresses: BTreeMap<NodeId, String>,
-    /// The highest node id in use or used before, as recorded by the last membership change; see [`Membership::id_last`].
-    pub id_given: u64,
-    /// Ids up to `id_given` that were never used in this cluster: the members of the cluster from
+    /// The highest node id in use or used before, as recorded by the last membership change; see [`Membership::highest_id`].
+    pub max_used_id: u64,
+    /// Ids up to `max_used_id` that were never used in this cluster: the members of the cluster from
     /// which it was recovered. Each may join once, so that existing certificates stay usable.
     pub reserved_ids: BTreeSet<NodeId>,
 }
@@ -64,28 +64,28 @@ pub struct HardState {
     pub vote: Option<NodeId>,
     /// This node may have forgotten entries and votes, because its data directory was empty or is an older copy: it neither votes nor counts until it has
     /// caught up (`storage/rollback.rs`).
-    pub behind: bool,
+    pub rolled_back: bool,
 }
 
 impl HardState {
     /// Encodes the hard state as two numbers: the term, and the vote (0: none). The highest bit of the vote, which no node id uses, stores the
-    /// `behind` flag.
-    pub fn numbers(self) -> [u64; 2] {
-        [self.term.0, self.vote.map_or(0, NodeId::get) | if self.behind { BEHIND } else { 0 }]
+    /// `rolled_back` flag.
+    pub fn to_words(self) -> [u64; 2] {
+        [self.term.0, self.vote.map_or(0, NodeId::get) | if self.rolled_back { ROLLED_BACK } else { 0 }]
     }
 
-    /// Decodes a hard state that `HardState::numbers` has encoded. Returns `None` if the term or the vote is out of range.
-    pub fn of_numbers([term, vote]: [u64; 2]) -> Option<HardState> {
-        let node = vote & !BEHIND;
-        let vote_is_sound = node == 0 || NodeId::checked(node).is_some();
+    /// Decodes a hard state that `HardState::to_words` has encoded. Returns `None` if the term or the vote is out of range.
+    pub fn from_words([term, vote]: [u64; 2]) -> Option<HardState> {
+        let node = vote & !ROLLED_BACK;
+        let vote_is_valid = node == 0 || NodeId::checked(node).is_some();
         let hard_state =
-            HardState { term: Term(term), vote: NodeId::checked(node), behind: vote & BEHIND != 0 };
-        (term <= MAX_NUMBER && vote_is_sound).then_some(hard_state)
+            HardState { term: Term(term), vote: NodeId::checked(node), rolled_back: vote & ROLLED_BACK != 0 };
+        (term <= MAX_NUMBER && vote_is_valid).then_some(hard_state)
     }
 }
 
-/// The bit of the encoded vote that stores `HardState::behind`.
-const BEHIND: u64 = 1 << 63;
+/// The bit of the encoded vote that stores `HardState::rolled_back`.
+const ROLLED_BACK: u64 = 1 << 63;
 
 impl Entry {
     /// The first entry of every initial member's log: id 0:1, timestamp 0. No leader has term 0, so the entry has the same bytes in all
@@ -98,7 +98,7 @@ impl Entry {
 
 impl Membership {
     /// A membership of these voters, with no change under way.
-    pub fn of_voters(voters: impl IntoIterator<Item = NodeId>) -> Membership {
+    pub fn from_voters(voters: impl IntoIterator<Item = NodeId>) -> Membership {
         Membership { voters: voters.into_iter().collect(), ..Membership::default() }
     }
 

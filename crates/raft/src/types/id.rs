@@ -121,7 +121,7 @@ pub struct StartId {
     /// How many times the node has started on this data directory. Starts that no peer has seen are not counted.
     pub number: u64,
     /// A value that lets the node verify that it created this start id. The upper 32 bits are random. The lower 32 bits are a keyed hash
-    /// ([`seal`](crate::types::mac::seal)) of the random bits and `number`.
+    /// ([`mac`](crate::types::mac::mac)) of the random bits and `number`.
     pub value: u64,
 }
 
@@ -130,11 +130,11 @@ impl StartId {
     /// starts with equal numbers.
     pub fn new(key: u128, number: u64, random: u64) -> StartId {
         let random = random >> 32;
-        StartId { number, value: random << 32 | mac::seal(key, [number, random]) >> 32 }
+        StartId { number, value: random << 32 | mac::mac(key, [number, random]) >> 32 }
     }
 
     /// Whether this start id was created with the secret `key` of a node's data directory. A peer cannot forge such an id.
-    pub fn is_of(self, key: u128) -> bool {
+    pub fn is_signed_by(self, key: u128) -> bool {
         self == StartId::new(key, self.number, self.value)
     }
 
@@ -211,7 +211,7 @@ impl ClusterId {
     pub fn new(token: u128, random: u128) -> ClusterId {
         let random = random >> 32;
         let words = [random >> 64, random & u128::from(u64::MAX)];
-        let tag = mac::seal(token, words.map(|word| u64::try_from(word).expect("64 bits fit")));
+        let tag = mac::mac(token, words.map(|word| u64::try_from(word).expect("64 bits fit")));
         ClusterId((random << 32 | u128::from(tag >> 32)).to_be_bytes())
     }
 

@@ -32,13 +32,13 @@ impl Level {
 
     /// The field-by-field maximum of two feature levels.
     #[must_use]
-    pub fn or_higher(self, other: Level) -> Level {
+    pub fn pointwise_max(self, other: Level) -> Level {
         Level { engine: self.engine.max(other.engine), machine: self.machine.max(other.machine) }
     }
 
     /// Combines two feature levels: takes the lower `engine` version and the lower `machine` version.
     #[must_use]
-    pub fn or_lower(self, other: Level) -> Level {
+    pub fn pointwise_min(self, other: Level) -> Level {
         Level { engine: self.engine.min(other.engine), machine: self.machine.min(other.machine) }
     }
 

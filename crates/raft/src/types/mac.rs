@@ -6,7 +6,7 @@ use std::hash::Hasher;
 
 /// A keyed hash (SipHash) of `words` under a node's secret `key`. Never 0, which means "no seal".
 #[must_use]
-pub fn seal(key: u128, words: [u64; 2]) -> u64 {
+pub fn mac(key: u128, words: [u64; 2]) -> u64 {
     let [low, high] =
         [key, key >> 64].map(|half| u64::try_from(half & u128::from(u64::MAX)).expect("64 bits fit"));
     #[expect(

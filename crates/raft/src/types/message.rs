@@ -34,13 +34,13 @@ impl Envelope {
 
 /// A peer's report about itself in each heartbeat response: whether it could take over the leadership now.
 #[derive(Copy, Clone, PartialEq, Eq, Hash, Debug)]
-pub struct Standing {
+pub struct PeerHealth {
     /// The priority of the peer, see [`crate::config::Config::priority`].
     pub priority: u8,
     /// The write latency of the peer's disk, in ticks: the mean of recent writes. If the current write has already taken longer, this is its duration so far.
     pub disk_ticks: u32,
     /// Whether the peer recently gave up the leadership because its disk was too slow or its entries did not reach the followers.
-    pub rests: bool,
+    pub in_cooldown: bool,
     /// The peer can acknowledge no more entries for now: its disk or its in-memory window is full, or it has lost data.
     pub full: bool,
     /// Whether the peer may vote now, for itself or for another node. If leases are on, this is false for a while after each start, because the peer
@@ -48,13 +48,13 @@ pub struct Standing {
     pub may_vote: bool,
 }
 
-impl Default for Standing {
+impl Default for PeerHealth {
     /// A healthy node with the default priority.
-    fn default() -> Standing {
-        Standing {
+    fn default() -> PeerHealth {
+        PeerHealth {
             priority: crate::config::MAX_PRIORITY,
             disk_ticks: 0,
-            rests: false,
+            in_cooldown: false,
             full: false,
             may_vote: true,
         }
@@ -63,12 +63,12 @@ impl Default for Standing {
 
 /// A loss of acknowledged entries that a peer has reported to the leader (`storage/rollback.rs`).
 #[derive(Copy, Clone, PartialEq, Eq, Hash, Debug)]
-pub struct Loss {
+pub struct Rollback {
     /// A random number, never 0, that the peer chose when it reported its lost entries. The leader repeats the number in its answers, so the peer can
     /// ignore answers to earlier reports.
-    pub number: u64,
+    pub id: u64,
     /// The first entry that the leader appends after the report. The peer counts in quorums again once it holds this entry and knows that it is committed.
-    pub through: EntryId,
+    pub rejoin_at: EntryId,
 }
 
 /// The content of an [`Envelope`].
@@ -91,7 +91,7 @@ pub enum Message {
         /// The last entry of the candidate's log.
         last: EntryId,
         /// Why the candidate started the election. This decides whether voters that hear a leader consider the request.
-        ground: Ground,
+        reason: CampaignReason,
         /// Whether sender and receiver are the only two voters. Then the receiver may vote even if it has lost data (`storage/rollback.rs`).
         two_voters: bool,
     },
@@ -104,7 +104,7 @@ pub enum Message {
     },
     /// Voter to pre-candidate or candidate, instead of a refusal: entries that the candidate's log lacks. The candidate appends them to its
     /// log and asks again (`election/catch_up.rs`).
-    Donation {
+    VoteCatchUp {
         /// The id of the candidate's last entry. The voter's log also contains this entry.
         prev: EntryId,
         /// Consecutive entries; the first has index `prev.index + 1`.
@@ -148,15 +148,15 @@ pub enum Message {
         round: u64,
         /// Whether the leader asks for a lease: the peer is to vote for no other node for a while (thesis 6.4.1). False during a leadership
         /// transfer, because the peers shall vote for the successor.
-        asks_promise: bool,
+        requests_lease: bool,
         /// The last entry that the peer has acknowledged in this term, or [`EntryId::ZERO`]. If the peer does not hold this entry, it has
         /// lost it.
-        held: EntryId,
+        last_acked: EntryId,
         /// The keyed hash that the peer sent in its heartbeat responses of this term; 0 before the first response. With this hash, even a peer that
         /// has lost data can verify that it once answered this leader.
-        seal: u64,
+        mac: u64,
         /// Set if the peer has reported lost entries: names the entry that the peer must hold before it counts in quorums again.
-        loss: Option<Loss>,
+        rollback: Option<Rollback>,
     },
     /// Peer to leader: the answer to a `Heartbeat`. It does not wait for a disk write, unless the peer is behind.
     HeartbeatResponse {
@@ -164,7 +164,7 @@ pub enum Message {
         /// an outdated term.
         round: u64,
         /// The peer's report on whether it could take over the leadership, including its priority and its disk speed.
-        standing: Standing,
+        health: PeerHealth,
         /// The peer's wall clock in milliseconds since 1970; 0 if the peer does not know it.
         wall_ms: u64,
         /// The highest feature level that the peer's binary supports. All fields of the `Level` are 0 if the peer does not report a level.
@@ -173,10 +173,10 @@ pub enum Message {
         /// even after a crash (thesis 6.4.1). 0 if the peer promises nothing.
         promise_us: u64,
         /// Normally 0. If the peer has lost acknowledged entries, it reports that with a random number here, which the leader repeats in its answers.
-        /// The peer persists its `behind` flag before it sends this report.
-        loss: u64,
-        /// A keyed hash of the term ([`seal`](crate::types::mac)). The leader returns it in heartbeats, as proof that the peer has answered in this term.
-        seal: u64,
+        /// The peer persists its `rolled_back` flag before it sends this report.
+        rollback_id: u64,
+        /// A keyed hash of the term ([`mac`](crate::types::mac)). The leader returns it in heartbeats, as proof that the peer has answered in this term.
+        mac: u64,
     },
     /// Asks a peer for entries that are damaged on the sender's disk. The sender repeats the request periodically. The receiver answers regardless of
     /// its current term, because an `EntryId` always names the same entry.
@@ -185,7 +185,7 @@ pub enum Message {
         wanted: Vec<EntryId>,
         /// `Some` if the sender has lost its snapshot. The value is the last entry that the sender has compacted. The sender needs a new snapshot
         /// that covers this entry.
-        state_behind: Option<EntryId>,
+        lost_snapshot: Option<EntryId>,
     },
     /// Peer to damaged node: the answer to a `RepairRequest`, valid in every term. The receiver ignores entries that it does not need.
     RepairResponse {
@@ -204,17 +204,17 @@ pub enum Message {
 }
 
 impl Message {
-    /// Whether this message must wait for a disk write, because it confirms the sender's vote, entries or `behind` flag.
-    pub(crate) fn needs_write(&self) -> bool {
+    /// Whether this message must wait for a disk write, because it confirms the sender's vote, entries or `rolled_back` flag.
+    pub(crate) fn requires_sync(&self) -> bool {
         match self {
             Message::VoteRequest { .. }
             | Message::VoteResponse { granted: true, .. }
             | Message::AppendResponse { .. } => true,
-            Message::HeartbeatResponse { loss, .. } => *loss > 0,
+            Message::HeartbeatResponse { rollback_id, .. } => *rollback_id > 0,
             Message::PreVoteRequest { .. }
             | Message::PreVoteResponse { .. }
             | Message::VoteResponse { granted: false, .. }
-            | Message::Donation { .. }
+            | Message::VoteCatchUp { .. }
             | Message::AppendRequest { .. }
             | Message::SnapshotOffer { .. }
             | Message::AppendRejected { .. }
@@ -228,14 +228,14 @@ impl Message {
 
 /// Why a node stands for election.
 #[derive(Copy, Clone, PartialEq, Eq, Hash, Debug)]
-pub enum Ground {
+pub enum CampaignReason {
     /// The candidate has not heard from a leader for an election timeout. If a voter still hears from a leader, that voter refuses its vote and does
     /// not adopt the candidate's term (thesis 4.2.3).
-    Silence,
+    ElectionTimeout,
     /// An operator requested the election. Voters consider the request even if a leader is alive, unless a lease promise forbids it.
     Operator,
     /// The leader of the previous term requested the election, to transfer its leadership (thesis 3.10).
-    Leader {
+    Transfer {
         /// The old leader's heartbeat round at the transfer. Voters are released from the lease promises of this and earlier rounds.
         round: u64,
     },

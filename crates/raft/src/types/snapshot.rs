@@ -40,13 +40,13 @@ pub struct SnapshotMeta {
 /// Identifies the exact contents of a snapshot file. The snapshots of two nodes at the same index may differ in their bytes, so a download must never
 /// mix chunks of both.
 #[derive(Copy, Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
-pub struct SnapshotName {
+pub struct SnapshotId {
     /// The last entry that the snapshot covers.
     pub last: EntryId,
     /// The length of the whole file in bytes.
     pub bytes: u64,
     /// A checksum over the whole state.
-    pub check: u32,
+    pub checksum: u32,
 }
 
 impl SnapshotMeta {

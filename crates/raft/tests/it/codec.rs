@@ -6,11 +6,11 @@ use bytes::{Bytes, BytesMut};
 use quorate_raft::codec::DecodeError;
 use quorate_raft::entry::{Entry, HardState, Membership, Payload};
 use quorate_raft::level::Level;
-use quorate_raft::message::{Envelope, Ground, Loss, Message, Standing};
+use quorate_raft::message::{CampaignReason, Envelope, Message, PeerHealth, Rollback};
 use quorate_raft::types::{EntryId, Index, MAX_NODE_ID, Term};
 
 use crate::support::cluster::id;
-use crate::support::rng::Chance;
+use crate::support::rng::TestRng;
 
 fn membership() -> Membership {
     Membership {
@@ -19,7 +19,7 @@ fn membership() -> Membership {
         learners: [id(4)].into(),
         promotions: [(id(4), Some(id(9)))].into(),
         addresses: [(id(1), "one:1".to_owned()), (id(4), "four:1".to_owned())].into(),
-        id_given: 12,
+        max_used_id: 12,
         reserved_ids: [id(5), id(7)].into(),
     }
 }
@@ -37,7 +37,7 @@ fn envelopes() -> Vec<Envelope> {
     let messages = vec![
         Message::PreVoteRequest { last, two_voters: false },
         Message::PreVoteResponse { granted: true },
-        Message::VoteRequest { last, ground: Ground::Leader { round: 6 }, two_voters: false },
+        Message::VoteRequest { last, reason: CampaignReason::Transfer { round: 6 }, two_voters: false },
         Message::VoteResponse { granted: false, wall_ms: 1_790_000_000_000 },
         Message::AppendRequest { prev: last, entries: entries.clone(), commit: Index(4) },
         Message::AppendRequest { prev: EntryId::ZERO, entries: vec![], commit: Index(0) },
@@ -46,24 +46,24 @@ fn envelopes() -> Vec<Envelope> {
         Message::Heartbeat {
             commit: Index(4),
             round: 8,
-            asks_promise: true,
-            held: EntryId::new(2, 4),
-            seal: 0,
-            loss: Some(Loss { number: 9, through: EntryId::new(2, 7) }),
+            requests_lease: true,
+            last_acked: EntryId::new(2, 4),
+            mac: 0,
+            rollback: Some(Rollback { id: 9, rejoin_at: EntryId::new(2, 7) }),
         },
         Message::HeartbeatResponse {
             round: 8,
-            standing: Standing::default(),
+            health: PeerHealth::default(),
             wall_ms: u64::MAX,
             features: Level { engine: 2, machine: 3 },
             promise_us: 0,
-            loss: 9,
-            seal: 0,
+            rollback_id: 9,
+            mac: 0,
         },
         Message::TimeoutNow { round: 1 },
-        Message::Donation { prev: EntryId::new(3, 5), entries: vec![entry(6, Payload::Noop)] },
-        Message::RepairRequest { wanted: vec![last, EntryId::new(4, 6)], state_behind: None },
-        Message::RepairRequest { wanted: vec![], state_behind: Some(last) },
+        Message::VoteCatchUp { prev: EntryId::new(3, 5), entries: vec![entry(6, Payload::Noop)] },
+        Message::RepairRequest { wanted: vec![last, EntryId::new(4, 6)], lost_snapshot: None },
+        Message::RepairRequest { wanted: vec![], lost_snapshot: Some(last) },
         Message::RepairResponse { entries, snapshot: EntryId::ZERO },
         Message::RepairResponse { entries: vec![], snapshot: last },
     ];
@@ -84,8 +84,10 @@ fn what_was_encoded_decodes_to_the_same() {
     for envelope in envelopes() {
         assert_eq!(Envelope::decode(&mut encoded(&envelope)), Ok(envelope));
     }
-    for hard_state in [HardState::default(), HardState { term: Term(7), vote: Some(id(3)), behind: false }] {
-        assert_eq!(HardState::of_numbers(hard_state.numbers()), Some(hard_state));
+    for hard_state in
+        [HardState::default(), HardState { term: Term(7), vote: Some(id(3)), rolled_back: false }]
+    {
+        assert_eq!(HardState::from_words(hard_state.to_words()), Some(hard_state));
     }
     let mut bytes = BytesMut::new();
     membership().encode(&mut bytes);
@@ -146,9 +148,9 @@ fn bytes_that_end_too_early_or_too_late_are_refused() {
 
 #[test]
 fn values_that_cannot_be_are_refused_by_name() {
-    let check = |place: usize, value: &[u8], what: &'static str| {
+    let check = |position: usize, value: &[u8], what: &'static str| {
         let mut bytes = BytesMut::from(encoded(&envelopes()[2]));
-        bytes[place..place + value.len()].copy_from_slice(value);
+        bytes[position..position + value.len()].copy_from_slice(value);
         assert_eq!(Envelope::decode(&mut bytes.freeze()), Err(DecodeError::Invalid(what)));
     };
     check(0, &[0], "the format of an envelope");
@@ -203,19 +205,19 @@ fn a_length_takes_no_memory_before_it_is_checked() {
 /// Corrupts encoded messages at random. Decoding must never panic, and if it succeeds, the result must encode to the same bytes.
 #[test]
 fn no_bytes_at_all_make_the_decoder_panic() {
-    let mut chance = Chance::new(1);
+    let mut rng = TestRng::new(1);
     let originals: Vec<Bytes> = envelopes().iter().map(encoded).collect();
     let mut decoded = 0;
     for _ in 0..200_000 {
-        let mut bytes = originals[chance.below(originals.len())].to_vec();
-        for _ in 0..=chance.below(4) {
-            let place = chance.below(bytes.len());
-            match chance.below(5) {
-                0 => bytes[place] = chance.bits().to_le_bytes()[0],
-                1 => bytes[place] ^= 1 << chance.below(8),
-                2 => bytes.truncate(place.max(1)),
-                3 => bytes.insert(place, chance.bits().to_le_bytes()[0]),
-                _ => bytes.extend_from_within(place..),
+        let mut bytes = originals[rng.below(originals.len())].to_vec();
+        for _ in 0..=rng.below(4) {
+            let position = rng.below(bytes.len());
+            match rng.below(5) {
+                0 => bytes[position] = rng.bits().to_le_bytes()[0],
+                1 => bytes[position] ^= 1 << rng.below(8),
+                2 => bytes.truncate(position.max(1)),
+                3 => bytes.insert(position, rng.bits().to_le_bytes()[0]),
+                _ => bytes.extend_from_within(position..),
             }
         }
         let bytes = Bytes::from(bytes);

@@ -4,8 +4,8 @@
 use quorate_raft::config::{Config, LeaseConfig};
 use quorate_raft::entry::{Entry, HardState, Membership};
 use quorate_raft::membership::Change;
-use quorate_raft::message::{Ground, Message};
-use quorate_raft::ready::{Fact, Input};
+use quorate_raft::message::{CampaignReason, Message};
+use quorate_raft::ready::{Input, RaftEvent};
 use quorate_raft::status::Role;
 use quorate_raft::types::{EntryId, Index, Term};
 
@@ -17,13 +17,13 @@ const LEASE_MS: u64 = 79;
 const DRIFT: u64 = 25;
 
 fn config(node: u64, leases: bool) -> Config {
-    let config = Config { donation: true, ..small_config(node) };
+    let config = Config { vote_catch_up: true, ..small_config(node) };
     if leases { config.with_lease(PROMISE_MS * 1_000, DRIFT) } else { config }
 }
 
 /// A cluster at time 0 in which the nodes in `with` have leases.
 fn cluster_of(count: u64, with: &[u64]) -> Cluster {
-    let bootstrap = vec![Entry::bootstrap(Membership::of_voters((1..=count).map(id)))];
+    let bootstrap = vec![Entry::bootstrap(Membership::from_voters((1..=count).map(id)))];
     let mut cluster = Cluster::of_logs(
         (1..=count).map(|node| (config(node, with.contains(&node)), HardState::default(), bootstrap.clone())),
     );
@@ -139,21 +139,21 @@ fn s6_4_1_whoever_heard_a_leader_takes_part_in_no_election_until_its_promise_is_
         cluster.cut(1);
         clocks(&mut cluster, ms);
         cluster.step(2, Input::Tick { elapsed: 50, wall_ms: 0 });
-        let stands = cluster.node(2).facts.contains(&Fact::PreCampaign(Term(2)));
+        let stands = cluster.node(2).events.contains(&RaftEvent::PreVoteStarted(Term(2)));
         assert_eq!(stands, is_free, "by the election timer at {ms}");
 
         let mut cluster = led_by_one();
         cluster.step(2, Input::Tick { elapsed: 50, wall_ms: 0 });
         clock(&mut cluster, 2, ms);
         let last = EntryId::new(1, 2);
-        let answers = cluster.ask(3, 2, 2, Message::PreVoteRequest { last, two_voters: false });
-        assert_eq!(answers[0].message, Message::PreVoteResponse { granted: is_free });
-        for ground in [Ground::Silence, Ground::Operator] {
-            let answers = cluster.ask(3, 2, 2, Message::VoteRequest { last, ground, two_voters: false });
+        let responses = cluster.ask(3, 2, 2, Message::PreVoteRequest { last, two_voters: false });
+        assert_eq!(responses[0].message, Message::PreVoteResponse { granted: is_free });
+        for reason in [CampaignReason::ElectionTimeout, CampaignReason::Operator] {
+            let responses = cluster.ask(3, 2, 2, Message::VoteRequest { last, reason, two_voters: false });
             assert_eq!(
-                answers[0].message,
+                responses[0].message,
                 Message::VoteResponse { granted: is_free, wall_ms: 0 },
-                "{ground:?} at {ms}"
+                "{reason:?} at {ms}"
             );
             assert_eq!(cluster.raft(2).term() == Term(2), is_free, "a vote that is withheld raises no term");
         }
@@ -162,8 +162,8 @@ fn s6_4_1_whoever_heard_a_leader_takes_part_in_no_election_until_its_promise_is_
         clock(&mut cluster, 2, ms);
         cluster.step(2, Input::Campaign);
         assert_eq!(cluster.raft(2).role() == Role::Candidate, is_free);
-        let withheld = Fact::VoteWithheld { from: id(2), after_start: false };
-        assert_eq!(cluster.node(2).facts.contains(&withheld), !is_free);
+        let withheld = RaftEvent::VoteWithheld { from: id(2), after_start: false };
+        assert_eq!(cluster.node(2).events.contains(&withheld), !is_free);
     }
 }
 
@@ -175,18 +175,18 @@ fn s6_4_1_a_node_that_starts_votes_for_nobody_for_as_long_as_it_may_have_promise
     cluster.restart(2);
     let last = EntryId::new(1, 2);
     let ask = |cluster: &mut Cluster| {
-        let answers = cluster.ask(
+        let responses = cluster.ask(
             3,
             2,
             2,
-            Message::VoteRequest { last, ground: Ground::Leader { round: 99 }, two_voters: false },
+            Message::VoteRequest { last, reason: CampaignReason::Transfer { round: 99 }, two_voters: false },
         );
-        answers[0].message == Message::VoteResponse { granted: true, wall_ms: 0 }
+        responses[0].message == Message::VoteResponse { granted: true, wall_ms: 0 }
     };
     assert!(!ask(&mut cluster), "it does not even know the time");
     clock(&mut cluster, 2, 5);
     assert!(!ask(&mut cluster));
-    assert!(cluster.node(2).facts.contains(&Fact::VoteWithheld { from: id(3), after_start: true }));
+    assert!(cluster.node(2).events.contains(&RaftEvent::VoteWithheld { from: id(3), after_start: true }));
     clock(&mut cluster, 2, 5 + PROMISE_MS - 1);
     assert!(!ask(&mut cluster));
     clock(&mut cluster, 2, 5 + PROMISE_MS);
@@ -202,7 +202,7 @@ fn s6_4_1_a_leader_that_hands_over_has_no_lease_until_newer_rounds_are_answered(
     assert!(is_leased(&mut cluster, 1_010));
     cluster.cut(2);
     cluster.step(1, Input::Transfer { ticket: 1, to: Some(id(2)) });
-    assert!(cluster.node(1).facts.contains(&Fact::LeaseGivenUp));
+    assert!(cluster.node(1).events.contains(&RaftEvent::LeaseReleased));
     assert!(!is_leased(&mut cluster, 1_010));
     // There is no lease until the leadership transfer times out: during a transfer, heartbeats ask for no lease promises.
     cluster.tick(9);
@@ -239,14 +239,14 @@ fn s6_4_1_an_old_word_to_a_successor_frees_nobody_who_heard_the_leader_since() {
     cluster.settle();
     assert_eq!(cluster.leaders(), [1]);
     let last = EntryId::new(1, 2);
-    let ground = Ground::Leader { round };
-    let answers = cluster.ask(
+    let reason = CampaignReason::Transfer { round };
+    let responses = cluster.ask(
         2,
         3,
         cluster.raft(3).term().0 + 1,
-        Message::VoteRequest { last, ground, two_voters: false },
+        Message::VoteRequest { last, reason, two_voters: false },
     );
-    assert_eq!(answers[0].message, Message::VoteResponse { granted: false, wall_ms: 0 });
+    assert_eq!(responses[0].message, Message::VoteResponse { granted: false, wall_ms: 0 });
 }
 
 /// A follower with leases turned off gives no promises, so its heartbeat responses do not count for the leader's lease.
@@ -316,7 +316,7 @@ fn a_read_by_the_lease_gets_the_present_time() {
     let mut raft = cluster.raft(1).clone();
     raft.step(Input::ReadIndex { ticket: 1 });
     let ready = raft.ready();
-    assert_eq!((ready.leased.len(), Some(ready.read_ms)), (1, raft.next_entry_ms()));
+    assert_eq!((ready.lease_reads.len(), Some(ready.read_ms)), (1, raft.next_entry_ms()));
 }
 
 /// A successor that is given entries stands again in a later term, for which the transfer has not released it from its promise. (Found by the
@@ -331,6 +331,6 @@ fn a_successor_that_is_given_entries_keeps_its_promise() {
     cluster.propose(1, b"a");
     let entries = cluster.raft(1).entries(prev.index.next(), prev.index.next(), usize::MAX).unwrap();
     cluster.heal();
-    cluster.ask(1, 2, 2, Message::Donation { prev, entries });
+    cluster.ask(1, 2, 2, Message::VoteCatchUp { prev, entries });
     assert_eq!((cluster.raft(2).last(), cluster.raft(2).role()), (cluster.raft(1).last(), Role::Follower));
 }

@@ -5,10 +5,10 @@ use std::collections::BTreeSet;
 use bytes::Bytes;
 use quorate_raft::config::Config;
 use quorate_raft::entry::{Entry, HardState, Membership};
-use quorate_raft::ready::{Fact, Input, Refusal};
+use quorate_raft::ready::{Input, RaftEvent, Refusal};
 
 use crate::support::cluster::{Cluster, id, small_config};
-use crate::support::rng::Chance;
+use crate::support::rng::TestRng;
 
 #[test]
 fn three_nodes_left_alone_elect_one_leader_and_commit() {
@@ -32,13 +32,13 @@ fn nothing_is_lost_or_doubled_whatever_the_network_and_the_disks_do() {
     for seed in 0..RUNS {
         let cluster = run(seed);
         let nodes = || cluster.nodes.values();
-        let facts = |wanted: fn(&Fact) -> bool| {
-            nodes().flat_map(|node| &node.facts).filter(|fact| wanted(fact)).count()
+        let events = |wanted: fn(&RaftEvent) -> bool| {
+            nodes().flat_map(|node| &node.events).filter(|event| wanted(event)).count()
         };
         for (count, more) in seen.iter_mut().zip([
-            facts(|fact| matches!(fact, Fact::Truncated { .. })),
-            facts(|fact| matches!(fact, Fact::BecameLeader(_))),
-            facts(|fact| matches!(fact, Fact::SteppedDown { .. })),
+            events(|event| matches!(event, RaftEvent::LogTruncated { .. })),
+            events(|event| matches!(event, RaftEvent::BecameLeader(_))),
+            events(|event| matches!(event, RaftEvent::SteppedDown { .. })),
             nodes().map(|node| node.reads.len()).sum(),
             nodes()
                 .flat_map(|node| &node.refused)
@@ -70,23 +70,23 @@ fn a_seed_gives_the_same_run_again() {
 
 /// Runs a random cluster from `seed`: first with faults, then without.
 fn run(seed: u64) -> Cluster {
-    let mut chance = Chance::new(seed);
-    let count = [1, 2, 3, 3, 3, 4, 5, 5][chance.below(8)];
-    let bootstrap = vec![Entry::bootstrap(Membership::of_voters((1..=count).map(id)))];
+    let mut rng = TestRng::new(seed);
+    let count = [1, 2, 3, 3, 3, 4, 5, 5][rng.below(8)];
+    let bootstrap = vec![Entry::bootstrap(Membership::from_voters((1..=count).map(id)))];
     let mut cluster = Cluster::of_logs(
-        (1..=count).map(|node| (random_config(node, &mut chance), HardState::default(), bootstrap.clone())),
+        (1..=count).map(|node| (random_config(node, &mut rng), HardState::default(), bootstrap.clone())),
     );
-    cluster.slow_disks = cluster.numbers().into_iter().filter(|_| chance.below(2) == 0).map(id).collect();
-    cluster.slow_appliers = cluster.numbers().into_iter().filter(|_| chance.below(2) == 0).map(id).collect();
+    cluster.slow_disks = cluster.numbers().into_iter().filter(|_| rng.below(2) == 0).map(id).collect();
+    cluster.slow_appliers = cluster.numbers().into_iter().filter(|_| rng.below(2) == 0).map(id).collect();
     let storm = Storm {
-        loss: chance.below(30),
-        repetition: chance.below(20),
-        reordering: chance.below(50),
-        crash: chance.below(3) * chance.below(4),
-        cut: chance.below(2) * chance.below(6),
+        rollback_id: rng.below(30),
+        repetition: rng.below(20),
+        reordering: rng.below(50),
+        crash: rng.below(3) * rng.below(4),
+        cut: rng.below(2) * rng.below(6),
     };
     for step in 0..STEPS {
-        one_event(&mut cluster, &storm, &mut chance);
+        one_event(&mut cluster, &storm, &mut rng);
         if step % 64 == 0 {
             cluster.check_logs_match();
         }
@@ -96,14 +96,14 @@ fn run(seed: u64) -> Cluster {
 }
 
 /// Limits so small that every window fills and entries are read back from the log.
-fn random_config(node: u64, chance: &mut Chance) -> Config {
+fn random_config(node: u64, rng: &mut TestRng) -> Config {
     Config {
-        seed: chance.bits(),
-        max_append_bytes: [1, 200, 100_000][chance.below(3)],
-        max_inflight_appends: [1, 2, 100][chance.below(3)],
-        max_inflight_bytes: [1, 500, 100_000][chance.below(3)],
-        max_window_bytes: [1, 500, 100_000][chance.below(3)],
-        max_uncommitted_bytes: [300, 100_000][chance.below(2)],
+        seed: rng.bits(),
+        max_append_bytes: [1, 200, 100_000][rng.below(3)],
+        max_inflight_appends: [1, 2, 100][rng.below(3)],
+        max_inflight_bytes: [1, 500, 100_000][rng.below(3)],
+        max_window_bytes: [1, 500, 100_000][rng.below(3)],
+        max_uncommitted_bytes: [300, 100_000][rng.below(2)],
         max_reads_len: 5,
         ..small_config(node)
     }
@@ -111,81 +111,81 @@ fn random_config(node: u64, chance: &mut Chance) -> Config {
 
 /// The probability of each fault, in percent of messages or of events.
 struct Storm {
-    loss: usize,
+    rollback_id: usize,
     repetition: usize,
     reordering: usize,
     crash: usize,
     cut: usize,
 }
 
-fn one_event(cluster: &mut Cluster, storm: &Storm, chance: &mut Chance) {
+fn one_event(cluster: &mut Cluster, storm: &Storm, rng: &mut TestRng) {
     let numbers = cluster.numbers();
-    let number = numbers[chance.below(numbers.len())];
-    let other = numbers[chance.below(numbers.len())];
-    match chance.below(100) {
-        0..55 => deliver_some(cluster, storm, chance),
-        55..74 => cluster.step(number, Input::Tick { elapsed: 1, wall_ms: chance.bits() % 1_000 }),
+    let number = numbers[rng.below(numbers.len())];
+    let other = numbers[rng.below(numbers.len())];
+    match rng.below(100) {
+        0..55 => deliver_some(cluster, storm, rng),
+        55..74 => cluster.step(number, Input::Tick { elapsed: 1, wall_ms: rng.bits() % 1_000 }),
         75..82 => {
-            let inputs = (0..1 + chance.below(4)).map(|_| Input::Propose {
+            let inputs = (0..1 + rng.below(4)).map(|_| Input::Propose {
                 ticket: 0,
-                command: Bytes::from(vec![7; chance.below(100)]),
-                timestamp_ms: chance.bits() % 1_000,
+                command: Bytes::from(vec![7; rng.below(100)]),
+                timestamp_ms: rng.bits() % 1_000,
             });
             let inputs = inputs.collect();
             cluster.turn(number, inputs);
         }
         82..84 => {
-            let ticket = chance.bits();
+            let ticket = rng.bits();
             cluster.step(number, Input::ReadIndex { ticket });
         }
-        84..92 => cluster.persist(number, 1 + chance.below(3)),
+        84..92 => cluster.persist(number, 1 + rng.below(3)),
         92..96 => {
             cluster.apply(number);
             cluster.serve_fetches(number);
         }
         96 => cluster.step(number, Input::Dropped { peer: id(other) }),
         74 => {
-            let to = (chance.below(2) == 0).then(|| id(other));
+            let to = (rng.below(2) == 0).then(|| id(other));
             cluster.step(number, Input::Transfer { ticket: 0, to });
         }
         97 => cluster.step(number, Input::Campaign),
-        98 => crash_or_restart(cluster, storm, number, chance),
+        98 => crash_or_restart(cluster, storm, number, rng),
         _ => {
-            if chance.below(100) < storm.cut * 5 {
+            if rng.below(100) < storm.cut * 5 {
                 cluster.cuts.insert((id(number), id(other)));
-            } else if chance.below(3) == 0 {
+            } else if rng.below(3) == 0 {
                 cluster.heal();
             }
         }
     }
     while cluster.network.len() > 300 {
-        let victim = chance.below(cluster.network.len());
+        let victim = rng.below(cluster.network.len());
         cluster.network.remove(victim);
     }
 }
 
-fn deliver_some(cluster: &mut Cluster, storm: &Storm, chance: &mut Chance) {
+fn deliver_some(cluster: &mut Cluster, storm: &Storm, rng: &mut TestRng) {
     let len = cluster.network.len();
     if len == 0 {
         return;
     }
-    let place = if chance.below(100) < storm.reordering { chance.below(len) } else { 0 };
-    let envelope = cluster.network.remove(place).expect("the place is there");
-    if chance.below(100) < storm.repetition {
+    let position = if rng.below(100) < storm.reordering { rng.below(len) } else { 0 };
+    let envelope = cluster.network.remove(position).expect("the place is there");
+    if rng.below(100) < storm.repetition {
         cluster.network.push_back(envelope.clone());
     }
-    if chance.below(100) >= storm.loss {
+    if rng.below(100) >= storm.rollback_id {
         cluster.deliver(envelope);
     }
 }
 
 /// Restarts a stopped node, or may crash a running one. In a crash, a random prefix of the pending writes still reaches the disk.
-fn crash_or_restart(cluster: &mut Cluster, storm: &Storm, number: u64, chance: &mut Chance) {
+fn crash_or_restart(cluster: &mut Cluster, storm: &Storm, number: u64, rng: &mut TestRng) {
     if !cluster.node(number).up {
         cluster.restart(number);
-    } else if chance.below(100) < storm.crash * 15 {
+    } else if rng.below(100) < storm.crash * 15 {
         let node = cluster.nodes.get_mut(&id(number)).expect("the node exists");
-        for _ in 0..chance.below(node.writes.len() + 1) {
+        for _ in 0..rng.below(node.writes.len() + 1) {
             let write = node.writes.pop_front().expect("there are as many");
             node.disk.write(&write);
         }

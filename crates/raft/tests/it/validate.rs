@@ -4,13 +4,13 @@
 use std::sync::Arc;
 
 use quorate_raft::entry::{Entry, Membership, Payload};
-use quorate_raft::message::{Ground, Message};
-use quorate_raft::ready::{Fact, Input};
+use quorate_raft::message::{CampaignReason, Message};
+use quorate_raft::ready::{Input, RaftEvent};
 use quorate_raft::status::Role;
 use quorate_raft::types::{EntryId, Index, NodeId, Term};
 
 use crate::replication::late_messages::settled_leader;
-use crate::support::cluster::{Cluster, heartbeat, heartbeat_answer};
+use crate::support::cluster::{Cluster, heartbeat, heartbeat_response};
 use crate::thesis::basics::entry;
 
 /// Sends `message` from the hostile node 2 to the leader (node 1) and to a follower (node 3), and checks that both ignore it.
@@ -19,13 +19,13 @@ fn refused(term: u64, message: &Message) {
         let mut cluster = settled_leader();
         let before = cluster.raft(to).status().to_string();
         let disk = cluster.node(to).disk.entries.clone();
-        let facts = cluster.node(to).facts.len();
-        let answers = cluster.ask(2, to, term, message.clone());
-        assert!(answers.is_empty(), "n{to} answers {answers:?} to {message:?}");
+        let events = cluster.node(to).events.len();
+        let responses = cluster.ask(2, to, term, message.clone());
+        assert!(responses.is_empty(), "n{to} answers {responses:?} to {message:?}");
         assert_eq!(cluster.raft(to).status().to_string(), before, "{message:?}");
         assert_eq!(cluster.node(to).disk.entries, disk, "{message:?}");
-        let told = &cluster.node(to).facts[facts..];
-        assert!(matches!(told, [Fact::Ignored { .. }]), "n{to}, {message:?}: {told:?}");
+        let told = &cluster.node(to).events[events..];
+        assert!(matches!(told, [RaftEvent::InvalidMessage { .. }]), "n{to}, {message:?}: {told:?}");
     }
 }
 
@@ -39,11 +39,11 @@ fn a_term_that_no_elections_can_have_reached_is_refused() {
     let last = EntryId::new(1, 10);
     for term in [1 << 41, 1 << 61, 1 << 62] {
         refused(term, &heartbeat(0, 1));
-        refused(term, &Message::VoteRequest { last, ground: Ground::Operator, two_voters: false });
+        refused(term, &Message::VoteRequest { last, reason: CampaignReason::Operator, two_voters: false });
         refused(term, &Message::PreVoteRequest { last, two_voters: false });
         refused(term, &Message::PreVoteResponse { granted: false });
         refused(term, &Message::VoteResponse { granted: true, wall_ms: 0 });
-        refused(term, &Message::Donation { prev: last, entries: vec![entry(1, 11)] });
+        refused(term, &Message::VoteCatchUp { prev: last, entries: vec![entry(1, 11)] });
         refused(term, &appends(last, vec![]));
     }
 }
@@ -71,10 +71,10 @@ fn the_claim_to_lead_a_term_that_has_a_leader_is_refused() {
         &Message::Heartbeat {
             commit: Index(10),
             round: 1,
-            asks_promise: true,
-            held: EntryId::ZERO,
-            seal: 0,
-            loss: None,
+            requests_lease: true,
+            last_acked: EntryId::ZERO,
+            mac: 0,
+            rollback: None,
         },
     );
     refused(1, &appends(EntryId::new(1, 10), vec![]));
@@ -99,7 +99,7 @@ fn an_entry_that_is_older_than_the_one_before_it_is_refused() {
     assert_eq!(cluster.raft(3).last(), EntryId::new(2, 12));
     for (prev, late) in [((2, 12), at(3, 13, 9_499)), ((2, 11), at(3, 12, 8_999))] {
         cluster.ask(1, 3, 3, appends(EntryId::new(prev.0, prev.1), vec![late]));
-        assert!(matches!(cluster.node(3).facts.last(), Some(Fact::Ignored { .. })));
+        assert!(matches!(cluster.node(3).events.last(), Some(RaftEvent::InvalidMessage { .. })));
         assert_eq!(cluster.raft(3).last(), EntryId::new(2, 12));
     }
     cluster.ask(1, 3, 3, appends(EntryId::new(2, 11), vec![at(3, 12, 9_000)]));
@@ -110,7 +110,7 @@ fn an_entry_that_is_older_than_the_one_before_it_is_refused() {
 #[test]
 fn a_membership_that_does_not_follow_from_the_one_before_is_refused() {
     let other = |voters: &[u64]| {
-        let membership = Membership::of_voters(voters.iter().map(|voter| NodeId::new(*voter)));
+        let membership = Membership::from_voters(voters.iter().map(|voter| NodeId::new(*voter)));
         Entry { payload: Payload::Membership(Arc::new(membership)), ..entry(2, 11) }
     };
     refused(2, &appends(EntryId::new(1, 10), vec![other(&[2])]));
@@ -123,11 +123,14 @@ fn an_answer_that_claims_more_than_was_asked_is_refused() {
     for message in [
         Message::AppendResponse { matched: Index(11) },
         Message::AppendResponse { matched: Index(1 << 62) },
-        heartbeat_answer(1 << 62, 0),
+        heartbeat_response(1 << 62, 0),
     ] {
         let mut cluster = settled_leader();
         cluster.ask(2, 1, 1, message.clone());
-        assert!(matches!(cluster.node(1).facts.last(), Some(Fact::Ignored { .. })), "{message:?}");
+        assert!(
+            matches!(cluster.node(1).events.last(), Some(RaftEvent::InvalidMessage { .. })),
+            "{message:?}"
+        );
     }
 }
 
@@ -137,7 +140,7 @@ fn an_answer_that_claims_more_than_was_asked_is_refused() {
 fn a_forged_repair_request_commits_nothing() {
     let logs: [&[u64]; 5] = [&[1, 2, 2]; 5];
     let mut cluster = Cluster::of_terms(&logs);
-    let forged = Message::RepairRequest { wanted: vec![], state_behind: Some(EntryId::new(2, 4)) };
+    let forged = Message::RepairRequest { wanted: vec![], lost_snapshot: Some(EntryId::new(2, 4)) };
     cluster.ask(2, 3, 2, forged.clone());
     assert_eq!(cluster.raft(3).commit_index(), Index(0), "a follower counts nothing");
     cluster.step(1, Input::Campaign);

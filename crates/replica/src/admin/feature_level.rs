@@ -14,7 +14,7 @@ impl Replica {
         if self.level == Level::default() || self.tick < self.level_not_before {
             return;
         }
-        if let Some(level) = self.raft.features_of_all_above(self.level) {
+        if let Some(level) = self.raft.next_feature_level(self.level) {
             self.propose_internal(CommandKind::RaiseLevel, Bytes::copy_from_slice(&level.to_bytes()));
             self.level_not_before = self.tick.saturating_add(self.config.forward_retry_ticks);
         }

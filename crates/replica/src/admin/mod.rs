@@ -14,8 +14,8 @@ pub(crate) use request::{AdminCall, AdminStage};
 pub use request::{AdminRequest, AdminResult, ClusterError};
 
 use quorate_raft::level::Level;
-use quorate_raft::membership::ClusterRefusal;
-use quorate_raft::ready::{self, ClusterEnd};
+use quorate_raft::membership::AdminRefusal;
+use quorate_raft::ready::{self, AdminOutcome};
 use quorate_raft::types::NodeId;
 
 use crate::effect::Effect;
@@ -80,7 +80,7 @@ impl Replica {
                 return self.requeue_admin_request(number, AdminStage::Queued);
             }
             AdminRequest::Join { max_level, .. } if !max_level.includes(level) => {
-                let refusal = ClusterRefusal::LevelTooLow { level, max_level: *max_level };
+                let refusal = AdminRefusal::LevelTooLow { level, max_level: *max_level };
                 return self.complete_admin_request(number, Err(ClusterError::Refused(refusal)));
             }
             AdminRequest::Change(change) | AdminRequest::Join { change, .. } => {
@@ -127,24 +127,24 @@ impl Replica {
     }
 
     /// Handles the result that the local Raft core reports for a leadership transfer or a membership change.
-    pub(crate) fn on_admin_finished(&mut self, number: u64, end: ClusterEnd) {
+    pub(crate) fn on_admin_finished(&mut self, number: u64, end: AdminOutcome) {
         let result = match end {
-            ClusterEnd::Done { node } => Ok(node),
-            ClusterEnd::HandedOver { from } => {
+            AdminOutcome::Done { node } => Ok(node),
+            AdminOutcome::Transferred { from } => {
                 if let Some(caller) = self.admin_requests.get_mut(number) {
                     caller.request.stage = AdminStage::SteppedDown(from);
                 }
                 return self.complete_transfers();
             }
             // The outcome is unknown: the next leader may or may not have the entry with the membership change.
-            ClusterEnd::LeadershipLost => Err(ClusterError::TimedOut),
-            ClusterEnd::Refused(ClusterRefusal::NotLeader { .. } | ClusterRefusal::NotYet) => {
+            AdminOutcome::LeadershipLost => Err(ClusterError::TimedOut),
+            AdminOutcome::Refused(AdminRefusal::NotLeader { .. } | AdminRefusal::LeaderNotReady) => {
                 return self.requeue_admin_request(number, AdminStage::Queued);
             }
-            ClusterEnd::Refused(ClusterRefusal::UnderWay) => {
+            AdminOutcome::Refused(AdminRefusal::ChangeInProgress) => {
                 return self.requeue_admin_request(number, AdminStage::Blocked);
             }
-            ClusterEnd::Refused(refusal) => Err(ClusterError::Refused(refusal)),
+            AdminOutcome::Refused(refusal) => Err(ClusterError::Refused(refusal)),
         };
         self.complete_admin_request(number, result);
     }
@@ -164,7 +164,7 @@ impl Replica {
         for number in self.admin_requests.expired(self.tick) {
             let caller = self.admin_requests.get_mut(number).expect("an expired request is waiting");
             let error = match caller.request.stage {
-                AdminStage::Blocked => ClusterError::Refused(ClusterRefusal::UnderWay),
+                AdminStage::Blocked => ClusterError::Refused(AdminRefusal::ChangeInProgress),
                 AdminStage::Queued => ClusterError::NoLeader { leader: self.last_leader() },
                 AdminStage::Started | AdminStage::Sent(_) | AdminStage::SteppedDown(_) => {
                     ClusterError::TimedOut

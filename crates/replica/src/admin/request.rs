@@ -1,7 +1,7 @@
 //! Cluster requests (leadership transfers and membership changes that an operator asks for), and their results.
 
 use quorate_raft::level::Level;
-use quorate_raft::membership::{Change, ClusterRefusal};
+use quorate_raft::membership::{AdminRefusal, Change};
 use quorate_raft::types::{NodeId, Term};
 
 use crate::error::WasApplied;
@@ -76,7 +76,7 @@ pub enum ClusterError {
     Overloaded,
     /// The leader refused the request, and a retry would have the same result. Nothing was changed.
     #[error("{0}")]
-    Refused(ClusterRefusal),
+    Refused(AdminRefusal),
     /// The leader did not answer in time, so the outcome is unknown. Check the cluster status before you retry.
     #[error("timed out: the outcome is unknown")]
     TimedOut,

@@ -285,7 +285,7 @@ impl<S: StateMachine> Applier<S> {
         let Ok(level) = body[..].try_into() else {
             return Err(ProposeError::Malformed("a feature level has four bytes".into()));
         };
-        self.level = self.level.or_higher(Level::from_bytes(level));
+        self.level = self.level.pointwise_max(Level::from_bytes(level));
         Ok(())
     }
 

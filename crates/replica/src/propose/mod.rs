@@ -261,7 +261,7 @@ impl Replica {
         assert!(proposal.stage == Stage::Submitted, "only an offered proposal is refused");
         let error = match refusal {
             // The refusal is temporary, so retry the proposal: soon another node will lead, or this leader will accept proposals again.
-            Refusal::NotLeader { .. } | Refusal::HandingOver => return self.retry(number, false),
+            Refusal::NotLeader { .. } | Refusal::TransferInProgress => return self.retry(number, false),
             Refusal::TooLarge => {
                 ProposeError::TooLarge { bytes: proposal.bytes, max_bytes: self.config.max_command_bytes }
             }

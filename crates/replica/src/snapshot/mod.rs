@@ -8,7 +8,7 @@ pub(crate) mod policy;
 pub(crate) mod transfer;
 
 use quorate_raft::ready;
-use quorate_raft::snapshot::{SnapshotMeta, SnapshotName};
+use quorate_raft::snapshot::{SnapshotId, SnapshotMeta};
 use quorate_raft::types::{EntryId, Index, NodeId};
 
 use crate::effect::Effect;
@@ -19,7 +19,7 @@ use crate::wire::PeerMessage;
 
 impl Replica {
     /// A snapshot of this node is durable, or was found at its start.
-    pub(crate) fn on_snapshot_taken(&mut self, name: SnapshotName) {
+    pub(crate) fn on_snapshot_taken(&mut self, name: SnapshotId) {
         self.raft.step(ready::Input::SnapshotTaken { last: name.last });
         self.snapshot_policy.on_taken(name);
         self.metrics.snapshots_taken += 1;
@@ -57,7 +57,7 @@ impl Replica {
     pub(crate) fn drive_transfers(&mut self) {
         if let Some(fetch) = &self.fetcher.fetch {
             let (source, last) = (fetch.source, fetch.last);
-            if !fetch.complete && !self.raft.lacks(last) {
+            if !fetch.complete && !self.raft.needs_snapshot(last) {
                 // The log has meanwhile received the entries that the snapshot covers, so the snapshot is not needed.
                 return self.discard_snapshot();
             }
@@ -96,7 +96,7 @@ impl Replica {
     /// All chunks before `next` are stored. With the last one the snapshot is complete.
     pub(crate) fn on_chunk_stored(
         &mut self,
-        name: SnapshotName,
+        name: SnapshotId,
         next: u64,
         chunks: u64,
         meta: Option<SnapshotMeta>,

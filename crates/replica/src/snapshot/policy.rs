@@ -6,7 +6,7 @@
 use std::collections::VecDeque;
 
 use quorate_raft::entry::Entry;
-use quorate_raft::snapshot::SnapshotName;
+use quorate_raft::snapshot::SnapshotId;
 use quorate_raft::types::{EntryId, Index};
 
 use crate::config::ReplicaConfig;
@@ -58,7 +58,7 @@ impl SnapshotPolicy {
     }
 
     /// A snapshot of this node is durable, or was found at the start.
-    pub(crate) fn on_taken(&mut self, name: SnapshotName) {
+    pub(crate) fn on_taken(&mut self, name: SnapshotId) {
         self.in_progress = false;
         if self.history.back().is_some_and(|(newest, _)| newest.index > name.last.index) {
             // While this node was writing snapshot `name`, it installed a newer snapshot from a peer. So `name` is obsolete.

@@ -6,7 +6,7 @@
 use std::collections::{BTreeMap, VecDeque};
 
 use bytes::Bytes;
-use quorate_raft::snapshot::SnapshotName;
+use quorate_raft::snapshot::SnapshotId;
 use quorate_raft::types::{EntryId, NodeId};
 
 use crate::config::ReplicaConfig;
@@ -26,7 +26,7 @@ pub(crate) struct Fetch {
     /// The last entry of the snapshot.
     pub(crate) last: EntryId,
     /// The name of the snapshot and the number of its chunks, once the first chunk is stored.
-    pub(crate) known: Option<(SnapshotName, u64)>,
+    pub(crate) known: Option<(SnapshotId, u64)>,
     /// The number of the first snapshot chunk that is not stored yet.
     stored: u64,
     /// All snapshot chunks below this number have arrived. Invariant: `received >= stored`.
@@ -84,7 +84,7 @@ impl SnapshotFetcher {
     pub(crate) fn on_chunk(
         &mut self,
         from: NodeId,
-        name: SnapshotName,
+        name: SnapshotId,
         chunk: u64,
         bytes: Bytes,
     ) -> Vec<(u64, Bytes)> {
@@ -114,7 +114,7 @@ impl SnapshotFetcher {
     /// transfer, or `None` if this node is not fetching that snapshot.
     pub(crate) fn on_stored(
         &mut self,
-        name: SnapshotName,
+        name: SnapshotId,
         next: u64,
         chunks: u64,
         tick: u64,

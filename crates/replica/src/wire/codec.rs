@@ -3,9 +3,9 @@
 
 use bytes::{Bytes, BytesMut};
 use quorate_raft::level::Level;
-use quorate_raft::membership::{Change, ClusterRefusal};
+use quorate_raft::membership::{AdminRefusal, Change};
 use quorate_raft::message::Envelope;
-use quorate_raft::snapshot::SnapshotName;
+use quorate_raft::snapshot::SnapshotId;
 
 use crate::admin::{AdminRequest, ClusterError};
 use crate::apply::divergence::StateChecksum;
@@ -94,7 +94,7 @@ impl ProposeError {
 }
 
 wire! { struct StateChecksum { index, hash } }
-wire! { struct SnapshotName { last, bytes, check } }
+wire! { struct SnapshotId { last, bytes, checksum } }
 wire! { struct Level { engine, machine } }
 wire! { struct ProposalResponse { outcome, trace } }
 wire! { struct Step { node, at_us, kind } }
@@ -152,24 +152,24 @@ wire! { enum ClusterError {
     5 => Stopped { sent },
 } }
 
-wire! { enum ClusterRefusal {
+wire! { enum AdminRefusal {
     0 => NotLeader { leader },
-    1 => NotYet,
-    2 => UnderWay,
-    3 => IdInvalid,
+    1 => LeaderNotReady,
+    2 => ChangeInProgress,
+    3 => InvalidId,
     4 => IdUsed { node, next },
     5 => AlreadyMember(node),
     6 => AddressUsed { by },
-    7 => AddressInvalid,
+    7 => InvalidAddress,
     8 => NotMember(node),
     9 => LastVoter,
-    10 => TooMany,
+    10 => TooManyMembers,
     11 => NoQuorum { silent },
     12 => LevelTooLow { level, max_level },
     13 => NotVoter(node),
-    14 => TransferUnderWay { to },
-    15 => NobodyElse,
-    16 => NotTakenOver { to },
+    14 => TransferInProgress { to },
+    15 => NoSuccessor,
+    16 => TransferTimedOut { to },
 } }
 
 /// The initial capacity of the encoding buffer, in bytes. It is enough for most messages.

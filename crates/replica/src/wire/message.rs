@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 use quorate_raft::message::Envelope;
-use quorate_raft::snapshot::SnapshotName;
+use quorate_raft::snapshot::SnapshotId;
 use quorate_raft::types::{EntryId, Index, NodeId};
 
 use crate::admin::{AdminRequest, AdminResult};
@@ -52,7 +52,7 @@ pub enum PeerMessage {
     /// One chunk of a snapshot, sent to the peer that requested it with `SnapshotChunkRequest`.
     SnapshotChunk {
         /// The snapshot that the chunk belongs to.
-        name: SnapshotName,
+        name: SnapshotId,
         /// The position of the chunk within the snapshot, counted from 0.
         chunk: u64,
         /// The content of the chunk, with its checksum.

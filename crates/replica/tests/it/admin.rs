@@ -1,8 +1,8 @@
 //! Requests of operators: the leader carries them out, and each is answered exactly once.
 
 use quorate_raft::level::Level;
-use quorate_raft::membership::{Change, ClusterRefusal};
-use quorate_raft::message::{Ground, Message};
+use quorate_raft::membership::{AdminRefusal, Change};
+use quorate_raft::message::{CampaignReason, Message};
 use quorate_raft::types::{EntryId, Index, NodeId};
 use quorate_replica::admin::{AdminRequest, AdminResult, ClusterError};
 use quorate_replica::input::{Input, Ticket};
@@ -129,7 +129,7 @@ fn a_leader_that_hands_over_answers_with_who_leads_then() {
     driver.turn(vec![raft(
         PEER,
         2,
-        Message::VoteRequest { last, ground: Ground::Operator, two_voters: false },
+        Message::VoteRequest { last, reason: CampaignReason::Operator, two_voters: false },
     )]);
     assert_eq!(driver.admin_responses, [], "nobody leads yet");
     driver.turn(vec![raft(PEER, 2, heartbeat(1, 1))]);
@@ -143,15 +143,15 @@ fn what_the_leader_refuses_is_told_with_the_reason() {
     let refused = |refusal| Err(ClusterError::Refused(refusal));
     let expected = [
         (Ticket(1), Ok(Some(ME))),
-        (Ticket(2), refused(ClusterRefusal::NotVoter(NodeId::new(9)))),
-        (Ticket(4), refused(ClusterRefusal::TransferUnderWay { to: NodeId::new(3) })),
+        (Ticket(2), refused(AdminRefusal::NotVoter(NodeId::new(9)))),
+        (Ticket(4), refused(AdminRefusal::TransferInProgress { to: NodeId::new(3) })),
     ];
     assert_eq!(driver.admin_responses, expected);
     for _ in 0..10 {
         driver.turn(vec![raft(PEER, 1, heartbeat_response(1, 0))]);
         driver.tick(100);
     }
-    let given_up = refused(ClusterRefusal::NotTakenOver { to: NodeId::new(3) });
+    let given_up = refused(AdminRefusal::TransferTimedOut { to: NodeId::new(3) });
     assert_eq!(driver.admin_responses.last(), Some(&(Ticket(3), given_up)));
 }
 
@@ -162,7 +162,7 @@ fn a_peers_request_is_answered_to_the_peer() {
     let from = NodeId::new(3);
     for (mut driver, error) in [
         (SingleNode::follower(|_| {}), ClusterError::NoLeader { leader: Some(PEER) }),
-        (leader_of_three(), ClusterError::Refused(ClusterRefusal::NotVoter(NodeId::new(9)))),
+        (leader_of_three(), ClusterError::Refused(AdminRefusal::NotVoter(NodeId::new(9)))),
     ] {
         let request = AdminRequest::Transfer { to: Some(NodeId::new(9)) };
         let message = PeerMessage::AdminRequest { ticket: Ticket(8), request };
@@ -190,7 +190,7 @@ fn a_change_of_the_members_is_answered_when_it_is_committed() {
     assert_eq!(driver.admin_responses, [(Ticket(1), done)]);
     let remove = Change::Remove { node: ME };
     driver.turn(vec![Input::Admin { ticket: Ticket(2), request: AdminRequest::Change(remove) }]);
-    let refused = ClusterError::Refused(ClusterRefusal::LastVoter);
+    let refused = ClusterError::Refused(AdminRefusal::LastVoter);
     assert_eq!(driver.admin_responses.last(), Some(&(Ticket(2), Err(refused))));
 }
 
@@ -218,7 +218,7 @@ fn a_change_of_the_members_waits_its_turn() {
         driver.turn(vec![raft(PEER, 1, heartbeat_response(1, 0))]);
         driver.tick(100);
     }
-    let refused = ClusterError::Refused(ClusterRefusal::UnderWay);
+    let refused = ClusterError::Refused(AdminRefusal::ChangeInProgress);
     assert_eq!(
         driver.admin_responses[2..],
         [(Ticket(3), Err(ClusterError::TimedOut)), (Ticket(4), Err(refused))]
@@ -248,7 +248,7 @@ fn a_node_that_understands_too_little_is_refused_by_the_leader() {
     assert_eq!(level, Level::FIRST, "something was applied");
     let too_low = Level { machine: 0, ..level };
     driver.turn(vec![join(1, too_low)]);
-    let refusal = ClusterRefusal::LevelTooLow { level, max_level: too_low };
+    let refusal = AdminRefusal::LevelTooLow { level, max_level: too_low };
     assert_eq!(driver.admin_responses, [(Ticket(1), Err(ClusterError::Refused(refusal)))]);
     driver.admin_responses.clear();
     driver.turn(vec![join(2, level)]);

@@ -50,7 +50,7 @@ impl Script {
     /// Replaces the applier by one that is restored from its snapshot.
     fn restart(&mut self, limits: &SessionLimits) {
         let (index, at_ms) = (self.applier.applied().index.next(), self.applier.read_time_ms(0));
-        let members = Entry::bootstrap(Membership::of_voters([NodeId::new(1)]));
+        let members = Entry::bootstrap(Membership::from_voters([NodeId::new(1)]));
         let entry =
             Entry { id: EntryId { term: Term(1), index }, timestamp_ms: at_ms, uptime_ms: at_ms, ..members };
         self.applier.apply(ApplyBatch { entries: vec![entry], waiters: vec![] });
@@ -392,7 +392,7 @@ fn jumps_of_the_wall_clock_neither_forget_keys_nor_keep_them_for_ever() {
 fn the_tables_are_part_of_the_snapshot() {
     let limits = SessionLimits { max_sessions_len: 3, max_keys_len: 2, ..SessionLimits::default() };
     let mut run = Script::new(limits.clone());
-    let members = Membership::of_voters([1, 2, 3].map(NodeId::new));
+    let members = Membership::from_voters([1, 2, 3].map(NodeId::new));
     run.applier.apply(ApplyBatch { entries: vec![Entry::bootstrap(members)], waiters: vec![] });
     let asks = [
         Open(1),

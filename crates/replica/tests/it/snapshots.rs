@@ -7,7 +7,7 @@ use bytes::Bytes;
 use quorate_raft::entry::Membership;
 use quorate_raft::level::Level;
 use quorate_raft::message::Message;
-use quorate_raft::snapshot::{SnapshotMeta, SnapshotName};
+use quorate_raft::snapshot::{SnapshotId, SnapshotMeta};
 use quorate_raft::types::{EntryId, Index, NodeId};
 use quorate_replica::config::ReplicaConfig;
 use quorate_replica::effect::Effect;
@@ -39,7 +39,7 @@ fn asked(driver: &mut SingleNode) -> Vec<String> {
 }
 
 fn taken(driver: &SingleNode, bytes: u64) -> Input {
-    Input::SnapshotTaken { name: SnapshotName { last: driver.applier.applied(), bytes, check: 0 } }
+    Input::SnapshotTaken { name: SnapshotId { last: driver.applier.applied(), bytes, checksum: 0 } }
 }
 
 /// Only one snapshot is written at a time; a snapshot that becomes due meanwhile is taken later. The larger the last snapshot is, the more the log
@@ -123,7 +123,7 @@ fn the_log_is_cut_behind_the_slowest_peer_but_not_further_back_than_one_snapshot
 }
 
 fn meta(last: EntryId) -> SnapshotMeta {
-    let membership = Arc::new(Membership::of_voters([1, 2, 3].map(NodeId::new)));
+    let membership = Arc::new(Membership::from_voters([1, 2, 3].map(NodeId::new)));
     SnapshotMeta {
         last,
         term: last.term,
@@ -135,8 +135,8 @@ fn meta(last: EntryId) -> SnapshotMeta {
     }
 }
 
-fn name(last: EntryId) -> SnapshotName {
-    SnapshotName { last, bytes: 1_000, check: 9 }
+fn name(last: EntryId) -> SnapshotId {
+    SnapshotId { last, bytes: 1_000, checksum: 9 }
 }
 
 pub(crate) fn chunk(from: NodeId, last: EntryId, chunk: u64) -> Input {

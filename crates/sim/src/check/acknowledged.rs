@@ -64,7 +64,7 @@ impl Acknowledged {
         {
             heard.now.last = heard.now.last.max(*id);
         }
-        if let Message::HeartbeatResponse { loss, seal, .. } = message
+        if let Message::HeartbeatResponse { rollback_id: loss, mac: seal, .. } = message
             && term == heard.term
         {
             heard.now.is_sealed |= *seal != 0;

@@ -15,19 +15,19 @@ pub(super) struct Damage {
     /// The lost entries by index.
     lost: BTreeMap<Index, EntryId>,
     /// If the snapshot is lost: the last compacted entry, after which the log begins.
-    state_behind: Option<EntryId>,
+    lost_snapshot: Option<EntryId>,
 }
 
 impl Damage {
     /// The damage that a node found at its start; `None` if its data is intact.
     pub(super) fn of(stored: &Stored) -> Option<Damage> {
         let lost = stored.damaged.iter().map(|id| (id.index, *id)).collect();
-        let damage = Damage { lost, state_behind: stored.snapshot_lost.map(|_| stored.base) };
+        let damage = Damage { lost, lost_snapshot: stored.snapshot_lost.map(|_| stored.base) };
         (!damage.is_none()).then_some(damage)
     }
 
     pub(super) fn is_none(&self) -> bool {
-        self.lost.is_empty() && self.state_behind.is_none()
+        self.lost.is_empty() && self.lost_snapshot.is_none()
     }
 
     pub(super) fn is_lost(&self, id: EntryId) -> bool {
@@ -36,7 +36,7 @@ impl Damage {
 
     /// Whether a snapshot that ends at `last` replaces the lost snapshot or covers a damaged entry.
     pub(super) fn is_mended_by(&self, last: EntryId) -> bool {
-        let gives_state = self.state_behind.is_some_and(|behind| behind.index <= last.index);
+        let gives_state = self.lost_snapshot.is_some_and(|behind| behind.index <= last.index);
         gives_state || self.lost.keys().next().is_some_and(|first| *first <= last.index)
     }
 
@@ -45,7 +45,7 @@ impl Damage {
     pub(super) fn on_durable(&mut self, install: Option<EntryId>, repaired: &[EntryId], entries: &[EntryId]) {
         if let Some(last) = install {
             self.lost = self.lost.split_off(&last.index.next());
-            self.state_behind = None;
+            self.lost_snapshot = None;
         }
         for id in repaired {
             self.lost.remove(&id.index);
@@ -60,12 +60,12 @@ impl Damage {
         let (rule, is_kept) = match &envelope.message {
             Message::AppendResponse { matched } => {
                 let through = self.lost.keys().next().map_or(Index(u64::MAX), |first| first.prev());
-                let through = if self.state_behind.is_some() { Index(0) } else { through };
+                let through = if self.lost_snapshot.is_some() { Index(0) } else { through };
                 ("nothing behind a damaged entry is acknowledged", *matched <= through)
             }
             Message::AppendRequest { entries, .. }
             | Message::RepairResponse { entries, .. }
-            | Message::Donation { entries, .. } => {
+            | Message::VoteCatchUp { entries, .. } => {
                 let whole = entries.iter().all(|entry| !self.is_lost(entry.id));
                 ("no damaged entry is given to others", whole)
             }

@@ -227,7 +227,7 @@ impl Logs {
     /// - If the node has already voted in the write's term, the write must contain a vote, so that the node cannot vote again.
     fn check_caught_up(&self, node: NodeId, write: &Write) -> Result<(), Violation> {
         let (Some(asked), Some(shadow)) = (write.hard_state, self.shadows.get(&node)) else { return Ok(()) };
-        if asked.behind || !shadow.asked().behind {
+        if asked.rolled_back || !shadow.asked().rolled_back {
             return Ok(());
         }
         let is_free = |(_, HardState { term, vote, .. }): (&[EntryId], HardState)| {
@@ -302,7 +302,8 @@ impl Logs {
         }
         // If this write sets the flag `behind` again, the node has detected a new loss of data. The flag then counts as durable only after this write
         // is synced.
-        let is_lost_anew = write.hard_state.is_some_and(|asked| asked.behind) && !shadow.asked().behind;
+        let is_lost_anew =
+            write.hard_state.is_some_and(|asked| asked.rolled_back) && !shadow.asked().rolled_back;
         shadow.noted_behind &= !is_lost_anew;
         shadow.pending.push_back(seen);
         Ok(())
@@ -346,7 +347,7 @@ impl Logs {
                     ));
                 }
                 shadow.hard_state = hard_state;
-                shadow.noted_behind |= hard_state.behind;
+                shadow.noted_behind |= hard_state.rolled_back;
             }
         }
         Ok(shadow.hard_state)
@@ -380,7 +381,7 @@ impl Logs {
             }
             // A report of lost data makes the leader discard the node's acknowledgements. Before the node sends the report, its
             // flag `behind` must be durable, so that the node still knows of the loss after a crash.
-            Message::HeartbeatResponse { loss, .. } => loss == 0 || shadow.noted_behind,
+            Message::HeartbeatResponse { rollback_id: loss, .. } => loss == 0 || shadow.noted_behind,
             Message::VoteResponse { granted: false, .. }
             | Message::PreVoteRequest { .. }
             | Message::PreVoteResponse { .. }
@@ -390,7 +391,7 @@ impl Logs {
             | Message::Heartbeat { .. }
             | Message::RepairRequest { .. }
             | Message::RepairResponse { .. }
-            | Message::Donation { .. }
+            | Message::VoteCatchUp { .. }
             | Message::TimeoutNow { .. } => true,
         };
         if durable {
@@ -445,7 +446,7 @@ impl Logs {
             written: recovered.clone(),
             durable: recovered,
             hard_state,
-            noted_behind: hard_state.behind,
+            noted_behind: hard_state.rolled_back,
             damage,
             ..Shadow::default()
         };

@@ -160,7 +160,7 @@ fn check_change(
         ));
     }
     let reused =
-        after.members().difference(&before.members()).find(|node| node.get() <= before.id_last()).copied();
+        after.members().difference(&before.members()).find(|node| node.get() <= before.highest_id()).copied();
     match reused {
         Some(node) => Err(Violation::safety("an id is given once", format!("{id} gives {node} again"))),
         None => Ok(()),

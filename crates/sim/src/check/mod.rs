@@ -93,7 +93,7 @@ impl Checks {
         }
         self.members.on_start(node, &compacted, log);
         self.logs.on_start(node, stored, compacted, log)?;
-        if !stored.hard_state.behind {
+        if !stored.hard_state.rolled_back {
             self.rejoins.on_full_member(node, None)?;
         }
         self.commits.on_start(node);
@@ -187,7 +187,7 @@ impl Checks {
     /// # Errors
     /// When the heartbeat carries the id of an earlier entry.
     pub fn on_heartbeat(&mut self, envelope: &Envelope, now_us: u64, base: Index) -> Result<(), Violation> {
-        let Message::Heartbeat { round, held, .. } = envelope.message else { return Ok(()) };
+        let Message::Heartbeat { round, last_acked: held, .. } = envelope.message else { return Ok(()) };
         let to = (envelope.to, envelope.term);
         self.acknowledged.on_heartbeat((envelope.from, now_us), to, (round, held), base)
     }
@@ -241,7 +241,7 @@ impl Checks {
             if let Some(last) = write.entries.last() {
                 self.rejoins.on_written(last.id);
             }
-            if self.rejoins.is_wiped(seen.node) && write.hard_state.is_some_and(|state| !state.behind) {
+            if self.rejoins.is_wiped(seen.node) && write.hard_state.is_some_and(|state| !state.rolled_back) {
                 self.check_rejoin(seen.node)?;
             }
         }
@@ -316,7 +316,7 @@ impl Checks {
             // The rule "one vote in a term" has two exceptions for a node on an older copy of its disk. While the node knows that it has lost data,
             // it may store a vote, which it never sends. It may also vote for the node that has already won the term.
             Some(vote)
-                if hard_state.behind && self.logs.has_forgotten(node, hard_state.term, vote)
+                if hard_state.rolled_back && self.logs.has_forgotten(node, hard_state.term, vote)
                     || self.logs.was_restored(node) && self.elections.has_won(vote, hard_state.term) =>
             {
                 Ok(())
@@ -385,7 +385,7 @@ impl Checks {
             | Message::HeartbeatResponse { .. }
             | Message::RepairRequest { .. }
             | Message::RepairResponse { .. }
-            | Message::Donation { .. }
+            | Message::VoteCatchUp { .. }
             | Message::TimeoutNow { .. } => Ok(()),
         }
     }

@@ -9,8 +9,8 @@ use bytes::Bytes;
 use quorate_raft::entry::{Entry, Payload};
 use quorate_raft::level::Level;
 use quorate_raft::membership::Change;
-use quorate_raft::message::{Envelope, Ground, Message, Standing};
-use quorate_raft::snapshot::SnapshotName;
+use quorate_raft::message::{CampaignReason, Envelope, Message, PeerHealth};
+use quorate_raft::snapshot::SnapshotId;
 use quorate_raft::status::Status;
 use quorate_raft::types::{EntryId, Index, NodeId, Term};
 use quorate_replica::admin::AdminRequest;
@@ -47,7 +47,12 @@ pub(crate) fn speak(
                     (0..len).map(|_| rng.next_u64().to_le_bytes()[0]).collect(),
                 )
             } else {
-                wire::encode(&lie(rng, from, &status, !status.behind && members[to].store() == Store::Sound))
+                wire::encode(&lie(
+                    rng,
+                    from,
+                    &status,
+                    !status.rolled_back && members[to].store() == Store::Sound,
+                ))
             };
             let at_us = scene.now_us + rng.below(1_000);
             scene.at(at_us, Event::Arrive { from: life, to: *to, kind, body, sent_us: at_us, cluster });
@@ -67,8 +72,11 @@ fn lie(rng: &mut Rng, from: NodeId, status: &Status, is_whole: bool) -> PeerMess
         4 => raft(from, status, (1 << 61) + 1 + rng.below(1 << 61), any(rng, last)),
         // This request only raises the receiver's term: the candidate claims an empty log, so it cannot win.
         5 => {
-            let request =
-                Message::VoteRequest { last: EntryId::ZERO, ground: Ground::Operator, two_voters: false };
+            let request = Message::VoteRequest {
+                last: EntryId::ZERO,
+                reason: CampaignReason::Operator,
+                two_voters: false,
+            };
             raft(from, status, status.term.0 + 1 + rng.below(1 << 30), request)
         }
         6 => raft(from, status, status.term.0, Message::AppendResponse { matched: Index(1 << 61) }),
@@ -79,7 +87,14 @@ fn lie(rng: &mut Rng, from: NodeId, status: &Status, is_whole: bool) -> PeerMess
         16 if is_whole => {
             let (held, seal) = (EntryId::new(status.term.0 + 1, last.index.0 + 1), rng.next_u64());
             let (commit, round) = (Index(0), 1);
-            let claim = Message::Heartbeat { commit, round, asks_promise: false, held, seal, loss: None };
+            let claim = Message::Heartbeat {
+                commit,
+                round,
+                requests_lease: false,
+                last_acked: held,
+                mac: seal,
+                rollback: None,
+            };
             raft(from, status, status.term.0 + 1, claim)
         }
         10 => {
@@ -94,7 +109,7 @@ fn lie(rng: &mut Rng, from: NodeId, status: &Status, is_whole: bool) -> PeerMess
         12 => PeerMessage::SnapshotChunkRequest { last: EntryId::new(last.term.0, number), chunk: number },
         13 => PeerMessage::SnapshotFetching { last: EntryId::new(last.term.0, number) },
         14 => {
-            let name = SnapshotName { last, bytes: number, check: 0 };
+            let name = SnapshotId { last, bytes: number, checksum: 0 };
             PeerMessage::SnapshotChunk { name, chunk: number, bytes: Bytes::from_static(b"made up") }
         }
         _ => {
@@ -136,17 +151,17 @@ fn any(rng: &mut Rng, last: EntryId) -> Message {
         0 => Message::Heartbeat {
             commit: last.index,
             round: 1,
-            asks_promise: true,
-            held: last,
-            seal: 0,
-            loss: None,
+            requests_lease: true,
+            last_acked: last,
+            mac: 0,
+            rollback: None,
         },
-        1 => Message::VoteRequest { last, ground: Ground::Silence, two_voters: false },
+        1 => Message::VoteRequest { last, reason: CampaignReason::ElectionTimeout, two_voters: false },
         2 => Message::PreVoteRequest { last, two_voters: false },
         3 => Message::PreVoteResponse { granted: false },
         4 => Message::VoteResponse { granted: true, wall_ms: 0 },
         5 => Message::SnapshotOffer { last },
-        6 => Message::Donation { prev: last, entries: Vec::new() },
+        6 => Message::VoteCatchUp { prev: last, entries: Vec::new() },
         _ => Message::AppendRequest { prev: last, entries: Vec::new(), commit: last.index },
     }
 }
@@ -154,12 +169,12 @@ fn any(rng: &mut Rng, last: EntryId) -> Message {
 fn answer(round: u64) -> Message {
     Message::HeartbeatResponse {
         round,
-        standing: Standing::default(),
+        health: PeerHealth::default(),
         wall_ms: u64::MAX,
         features: Level::MAX,
         promise_us: 1 << 61,
-        loss: 0,
-        seal: 0,
+        rollback_id: 0,
+        mac: 0,
     }
 }
 

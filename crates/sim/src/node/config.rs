@@ -25,8 +25,8 @@ pub(crate) fn core_config(life: Life, incarnation: u128, profile: &Profile) -> C
         max_reads_len: limits.max_reads_len,
         features: levels::max_level(life, profile),
         priority: profile.priority(life.node),
-        seal_key: incarnation,
-        greeting_ticks: if life.number > 1 { limits.election_timeout_ticks } else { 0 },
+        mac_key: incarnation,
+        startup_grace_ticks: if life.number > 1 { limits.election_timeout_ticks } else { 0 },
         ..Config::new(life.node)
     };
     let Leases { drift_percent, without } = limits.leases;

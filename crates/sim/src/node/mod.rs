@@ -619,7 +619,7 @@ impl Member {
     /// Tracks the repair of a node that has lost data, and marks its store as `Sound` when the repair is complete.
     fn look_at_repair(&mut self, scene: &mut Scene) {
         let Some(running) = &self.running else { return };
-        let is_behind = running.raft().status().behind;
+        let is_behind = running.raft().status().rolled_back;
         if self.store == Store::Wiped && !is_behind {
             scene.count("wiped node rejoined");
             self.store = Store::Sound;

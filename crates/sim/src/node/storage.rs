@@ -4,7 +4,7 @@ use quorate_raft::entry::{Entry, Membership};
 use quorate_raft::level::Level;
 use quorate_raft::stored::Stored;
 use quorate_raft::types::{ClusterId, EntryId, GroupId, Index, NodeId, StartId};
-use quorate_wal::{DataDir, Identity, Log, LogError, LogOptions, SnapshotOptions, Wanted, owner_of};
+use quorate_wal::{DataDir, Identity, Log, LogError, LogOptions, Owner, SnapshotOptions, owner_of};
 
 use crate::disk::SimDisk;
 use crate::rng::Rng;
@@ -26,7 +26,7 @@ pub(crate) struct Opened {
 /// node's binary supports feature levels up to `max_level`.
 pub(crate) fn open_directory(
     disk: &SimDisk,
-    wanted: Wanted,
+    wanted: Owner,
     incarnation: u128,
     limits: &Limits,
     max_level: Level,
@@ -37,7 +37,7 @@ pub(crate) fn open_directory(
     let options = LogOptions {
         segment_bytes,
         max_window_bytes,
-        opens_damaged: true,
+        allow_damage: true,
         max_level,
         ..identity.log_options()
     };
@@ -83,8 +83,8 @@ fn held(log: &Log<SimDisk>, disk: &SimDisk, stored: &Stored) -> Result<Vec<Entry
 }
 
 fn options(voters: &[NodeId], max_window_bytes: usize, segment_bytes: u64) -> LogOptions {
-    let bootstrap = (!voters.is_empty()).then(|| Membership::of_voters(voters.iter().copied()));
-    LogOptions { segment_bytes, max_window_bytes, opens_damaged: true, ..LogOptions::new(CLUSTER, bootstrap) }
+    let bootstrap = (!voters.is_empty()).then(|| Membership::from_voters(voters.iter().copied()));
+    LogOptions { segment_bytes, max_window_bytes, allow_damage: true, ..LogOptions::new(CLUSTER, bootstrap) }
 }
 
 /// The ids of all entries of a log, damaged or not.

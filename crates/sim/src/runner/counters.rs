@@ -1,52 +1,52 @@
 //! Counts the events that nodes report. `hits.rs` lists the events that must occur at least once over many runs.
 
-use quorate_raft::membership::ClusterRefusal;
-use quorate_raft::ready::Fact;
+use quorate_raft::membership::AdminRefusal;
+use quorate_raft::ready::RaftEvent;
 use quorate_replica::admin::{AdminResult, ClusterError};
 
 use crate::world::env::Scene;
 
 /// Counts an event that a node has reported, for the coverage statistics.
-pub(crate) fn count_fact(scene: &mut Scene, fact: &Fact) {
-    if matches!(fact, Fact::Ignored { .. }) {
+pub(crate) fn count_fact(scene: &mut Scene, fact: &RaftEvent) {
+    if matches!(fact, RaftEvent::InvalidMessage { .. }) {
         scene.count("hostile: message refused");
     }
-    if matches!(fact, Fact::LeaderSuspected { .. }) {
+    if matches!(fact, RaftEvent::LeaderSuspected { .. }) {
         scene.count("leader suspected after a refused connection");
     }
-    if matches!(fact, Fact::Adopted { .. }) {
+    if matches!(fact, RaftEvent::CaughtUpFromVoter { .. }) {
         scene.count("candidate given what it lacked");
     }
-    if let Fact::SteppedDown { reason, .. } = fact
+    if let RaftEvent::SteppedDown { reason, .. } = fact
         && let Some((_, name)) = GAVE_WAY.iter().find(|(why, _)| why == reason)
     {
         scene.count(name);
     }
-    if matches!(fact, Fact::Damaged { .. }) {
+    if matches!(fact, RaftEvent::DamageDetected { .. }) {
         scene.count("damage: entries lost");
-    } else if matches!(fact, Fact::StateLost { .. }) {
+    } else if matches!(fact, RaftEvent::SnapshotLost { .. }) {
         scene.count("damage: state lost");
-    } else if matches!(fact, Fact::CommittedElsewhere { .. }) {
+    } else if matches!(fact, RaftEvent::CommitInferred { .. }) {
         scene.count("damage: commit told by who lost its state");
-    } else if matches!(fact, Fact::Repaired { .. }) {
+    } else if matches!(fact, RaftEvent::EntriesRepaired { .. }) {
         scene.count("damage: entries came back from a peer");
-    } else if matches!(fact, Fact::Whole) {
+    } else if matches!(fact, RaftEvent::RepairCompleted) {
         scene.count("damage: node whole again");
-    } else if matches!(fact, Fact::LeaseGivenUp) {
+    } else if matches!(fact, RaftEvent::LeaseReleased) {
         scene.count("lease: given up for a transfer");
-    } else if let Fact::VoteWithheld { after_start, .. } = fact {
+    } else if let RaftEvent::VoteWithheld { after_start, .. } = fact {
         scene.count(if *after_start { "lease: vote withheld after a start" } else { "lease: vote withheld" });
-    } else if matches!(fact, Fact::Members { members, .. } if members.is_joint()) {
+    } else if matches!(fact, RaftEvent::MembershipChanged { members, .. } if members.is_joint()) {
         scene.count("members: joint");
-    } else if *fact == Fact::Paused {
+    } else if *fact == RaftEvent::WritesPaused {
         scene.count("disk full: node paused");
-    } else if *fact == Fact::Resumed {
+    } else if *fact == RaftEvent::WritesResumed {
         scene.count("disk full: node resumed");
-    } else if matches!(fact, Fact::SteppedDown { reason, .. } if *reason == "its disk is full") {
+    } else if matches!(fact, RaftEvent::SteppedDown { reason, .. } if *reason == "its disk is full") {
         scene.count("disk full: leader stepped down");
-    } else if matches!(fact, Fact::SteppedDown { reason, .. } if reason.starts_with("it was removed")) {
+    } else if matches!(fact, RaftEvent::SteppedDown { reason, .. } if reason.starts_with("it was removed")) {
         scene.count("members: leader removed");
-    } else if let Fact::Clock { is_off, .. } = fact {
+    } else if let RaftEvent::ClockSkew { exceeds_limit: is_off, .. } = fact {
         scene.count(if *is_off { "clock: found to be off" } else { "clock: fits again" });
     }
 }
@@ -56,7 +56,7 @@ pub(crate) fn describe_answer(is_transfer: bool, result: &AdminResult) -> &'stat
     match result {
         Ok(_) if is_transfer => "transfer: another leads",
         Ok(_) => "members: changed",
-        Err(ClusterError::Refused(ClusterRefusal::NotTakenOver { .. })) => "transfer: given up",
+        Err(ClusterError::Refused(AdminRefusal::TransferTimedOut { .. })) => "transfer: given up",
         Err(ClusterError::Refused(_)) if is_transfer => "transfer: refused",
         Err(ClusterError::Refused(_)) => "members: refused",
         Err(_) => "operator: not answered by a leader",

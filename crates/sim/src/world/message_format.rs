@@ -1,7 +1,7 @@
 //! Formats Raft messages for traces, golden scripts and counterexamples.
 
 use quorate_raft::entry::{Entry, Payload};
-use quorate_raft::message::{Envelope, Ground, Message};
+use quorate_raft::message::{CampaignReason, Envelope, Message};
 use quorate_raft::types::EntryId;
 
 /// The name of a kind of message.
@@ -20,7 +20,7 @@ pub fn kind(message: &Message) -> &'static str {
         Message::TimeoutNow { .. } => "timeout-now",
         Message::RepairRequest { .. } => "repair",
         Message::RepairResponse { .. } => "repair-response",
-        Message::Donation { .. } => "donation",
+        Message::VoteCatchUp { .. } => "donation",
     }
 }
 
@@ -34,12 +34,16 @@ pub fn describe(envelope: &Envelope) -> String {
 /// Formats the fields of a message as text. `entries_in_words` formats its entries.
 pub fn details(message: &Message, entries_in_words: impl Fn(&[Entry]) -> String) -> String {
     match message {
-        Message::VoteRequest { last, ground: Ground::Operator | Ground::Leader { .. }, .. } => {
+        Message::VoteRequest {
+            last,
+            reason: CampaignReason::Operator | CampaignReason::Transfer { .. },
+            ..
+        } => {
             format!("last {last} forced")
         }
         Message::PreVoteRequest { last, .. }
         | Message::SnapshotOffer { last }
-        | Message::VoteRequest { last, ground: Ground::Silence, .. } => {
+        | Message::VoteRequest { last, reason: CampaignReason::ElectionTimeout, .. } => {
             format!("last {last}")
         }
         Message::PreVoteResponse { granted } | Message::VoteResponse { granted, .. } => {
@@ -52,20 +56,20 @@ pub fn details(message: &Message, entries_in_words: impl Fn(&[Entry]) -> String)
         Message::AppendRequest { prev, entries, commit } => {
             format!("prev {prev} [{}] commit {commit}", entries_in_words(entries))
         }
-        Message::Donation { prev, entries } => {
+        Message::VoteCatchUp { prev, entries } => {
             format!("refused; behind {prev} stands [{}]", entries_in_words(entries))
         }
         Message::AppendResponse { matched } => format!("matched {matched}"),
         Message::AppendRejected { prev, hint } => format!("prev {prev} hint {hint}"),
-        Message::Heartbeat { commit, round, loss: None, .. } => format!("commit {commit} round {round}"),
-        Message::Heartbeat { commit, round, loss: Some(loss), .. } => {
-            format!("commit {commit} round {round}, behind until {}", loss.through)
+        Message::Heartbeat { commit, round, rollback: None, .. } => format!("commit {commit} round {round}"),
+        Message::Heartbeat { commit, round, rollback: Some(loss), .. } => {
+            format!("commit {commit} round {round}, behind until {}", loss.rejoin_at)
         }
-        Message::HeartbeatResponse { round, loss: 0, .. } => format!("round {round}"),
+        Message::HeartbeatResponse { round, rollback_id: 0, .. } => format!("round {round}"),
         Message::HeartbeatResponse { round, .. } => format!("round {round}, is behind"),
         Message::TimeoutNow { .. } => String::new(),
-        Message::RepairRequest { wanted, state_behind: None } => describe_ids(wanted),
-        Message::RepairRequest { wanted, state_behind: Some(behind) } => {
+        Message::RepairRequest { wanted, lost_snapshot: None } => describe_ids(wanted),
+        Message::RepairRequest { wanted, lost_snapshot: Some(behind) } => {
             format!("{} and the state up to {behind}", describe_ids(wanted))
         }
         Message::RepairResponse { entries, snapshot: EntryId::ZERO } => {

@@ -93,7 +93,7 @@ impl MessageKind {
                 | Message::VoteResponse { .. }
                 | Message::PreVoteRequest { .. }
                 | Message::PreVoteResponse { .. } => MessageKind::Vote,
-                Message::AppendRequest { .. } | Message::Donation { .. } => MessageKind::Append,
+                Message::AppendRequest { .. } | Message::VoteCatchUp { .. } => MessageKind::Append,
                 Message::AppendResponse { .. } | Message::AppendRejected { .. } => MessageKind::AppendAnswer,
                 Message::SnapshotOffer { .. } => MessageKind::Snapshot,
                 Message::RepairRequest { .. } | Message::RepairResponse { .. } => MessageKind::Snapshot,

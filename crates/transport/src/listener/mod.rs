@@ -512,7 +512,7 @@ impl ListenerState {
             return Ok(HandshakeResponse::Probed(bootstrap.with(|state| state.on_probe(probe))));
         }
         if identity.cluster == ClusterId::NIL {
-            bootstrap.with(|state| state.on_called(hello.from.node, hello.from.cluster));
+            bootstrap.with(|state| state.on_inbound_connection(hello.from.node, hello.from.cluster));
             let text = format!("{} has an empty data directory and belongs to no cluster yet", identity.node);
             let rejection = HandshakeRejection { code: RejectionCode::NoCluster, text, known_start: None };
             return Err((rejection, format!("the caller's cluster is {}", hello.from.cluster)));

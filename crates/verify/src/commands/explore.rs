@@ -95,7 +95,7 @@ fn print_found(found: &Found, millis: u64) {
 
 fn parse(options: &[&str]) -> Option<(Bounds, Limits)> {
     let budgets = Budgets { proposals: 2, crashes: 1, ..Budgets::default() };
-    let world = World::of_voters(3);
+    let world = World::from_voters(3);
     let mut bounds = Bounds { world, start: Start::Empty, terms: 2, budgets, forgets_dead: true };
     let mut limits = Limits { max_states: 100_000_000, max_bytes: 2 << 30 };
     let mut rest = options;

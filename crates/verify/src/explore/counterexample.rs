@@ -68,14 +68,14 @@ fn message_line(envelope: &Envelope) -> String {
         Message::VoteResponse { granted: false, .. } => "vote refused".into(),
         Message::AppendResponse { matched } => format!("holds all up to {matched}"),
         Message::AppendRejected { prev, hint } => format!("lacks {prev}, perhaps from {hint}"),
-        Message::Heartbeat { commit, round, asks_promise: _, held: _, seal: _, loss: _ } => {
+        Message::Heartbeat { commit, round, requests_lease: _, last_acked: _, mac: _, rollback: _ } => {
             format!("heartbeat {round}, commit {commit}")
         }
         Message::HeartbeatResponse { round, .. } => format!("heartbeat {round} answered"),
         Message::SnapshotOffer { last } => format!("has a snapshot up to {last}"),
         Message::TimeoutNow { .. } => "lead in my place".into(),
         Message::RepairRequest { wanted, .. } => format!("has lost {} entries", wanted.len()),
-        Message::Donation { entries, .. } => format!("refuses, and gives {} entries", entries.len()),
+        Message::VoteCatchUp { entries, .. } => format!("refuses, and gives {} entries", entries.len()),
         Message::RepairResponse { entries, .. } => format!("gives {} lost entries back", entries.len()),
         Message::PreVoteRequest { last, .. } => format!("would you vote for me, last {last}"),
         Message::PreVoteResponse { granted } => format!("pre-vote granted: {granted}"),

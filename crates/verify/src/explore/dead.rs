@@ -79,7 +79,7 @@ impl Address {
                 | Message::PreVoteResponse { .. }
                 | Message::RepairRequest { .. }
                 | Message::RepairResponse { .. }
-                | Message::Donation { .. } => Kind::Other,
+                | Message::VoteCatchUp { .. } => Kind::Other,
                 Message::TimeoutNow { .. } => Kind::Word,
             },
         }

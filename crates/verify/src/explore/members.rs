@@ -29,7 +29,7 @@ pub(super) fn check_made(log: &[Entry], len: usize, commit: Index, term: Term) {
             "no change of members before an entry of the own term is committed"
         );
         let reused =
-            membership.members().difference(&before.members()).any(|node| node.get() <= before.id_last());
+            membership.members().difference(&before.members()).any(|node| node.get() <= before.highest_id());
         assert!(!reused, "an id is given once");
     }
 }

@@ -6,13 +6,13 @@ use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::Arc;
 
 use bytes::Bytes;
-use quorate_raft::config::{Config, SEED_WITHOUT_CHANCE};
+use quorate_raft::config::{Config, NO_JITTER_SEED};
 use quorate_raft::entry::{Entry, HardState, Membership};
 use quorate_raft::invariants;
 use quorate_raft::level::Level;
 use quorate_raft::message::Envelope;
 use quorate_raft::raft::Raft;
-use quorate_raft::ready::{Durable, Fact, Input, Write};
+use quorate_raft::ready::{Durable, Input, RaftEvent, Write};
 use quorate_raft::status::Role;
 use quorate_raft::types::{EntryId, Index, NodeId, Term};
 
@@ -48,7 +48,7 @@ pub struct Output {
 impl Local {
     /// A node that has never run: an initial voter, or a node that waits to be added.
     pub fn new(node: NodeId, world: World) -> Local {
-        let bootstrap = Entry::bootstrap(Membership::of_voters(world.voters()));
+        let bootstrap = Entry::bootstrap(Membership::from_voters(world.voters()));
         let is_voter = world.voters().any(|voter| voter == node);
         let disk = Disk { entries: is_voter.then_some(bootstrap).into_iter().collect(), ..Disk::default() };
         let raft = Raft::new(config(node, world), disk.stored());
@@ -169,14 +169,14 @@ impl Local {
         if let Some(write) = ready.write {
             self.begin_write(write, received);
         }
-        for fact in &ready.facts {
-            output.elected |= matches!(fact, Fact::BecameLeader(_));
+        for fact in &ready.events {
+            output.elected |= matches!(fact, RaftEvent::BecameLeader(_));
         }
-        output.sent.extend(ready.send);
+        output.sent.extend(ready.messages);
     }
 
     fn begin_write(&mut self, write: Write, received: Option<&Snapshot>) {
-        let Write { number, after_refusal: _, hard_state, install, repaired: _, entries, barrier } = write;
+        let Write { number, after_disk_full: _, hard_state, install, repaired: _, entries, barrier } = write;
         let install = install.map(|meta| {
             let received = received.expect("an install follows its snapshot at once");
             assert!(received.meta == meta, "what came is installed");
@@ -291,13 +291,13 @@ impl Local {
 fn config(node: NodeId, world: World) -> Config {
     let sound = Config::new(node);
     Config {
-        seed: SEED_WITHOUT_CHANCE,
+        seed: NO_JITTER_SEED,
         election_timeout_ticks: ELECTION_TICKS,
         heartbeat_ticks: HEARTBEAT_TICKS,
         // Nodes report no feature level: Raft does not depend on it, and recording the reports would multiply the states to explore.
         features: Level::default(),
         max_append_bytes: if world.one_entry { 1 } else { sound.max_append_bytes },
-        donation: world.donation,
+        vote_catch_up: world.donation,
         ..sound
     }
 }

@@ -23,7 +23,7 @@ pub struct World {
 
 impl World {
     /// A cluster of `nodes` voters, with no spare nodes and all options off.
-    pub const fn of_voters(nodes: u8) -> World {
+    pub const fn from_voters(nodes: u8) -> World {
         World {
             nodes,
             spares: 0,
@@ -48,7 +48,7 @@ impl World {
     pub fn wishes(self, members: &Membership, wishes: &mut Vec<Wish>) {
         wishes.clear();
         let Changes { learner, voter, replace, promote, remove } = self.changes;
-        let has_spare = members.id_last() < u64::from(self.nodes + self.spares);
+        let has_spare = members.highest_id() < u64::from(self.nodes + self.spares);
         wishes.extend((learner && has_spare).then_some(Wish::Learner));
         wishes.extend((voter && has_spare).then_some(Wish::Voter));
         if replace && has_spare {
@@ -113,7 +113,7 @@ impl Wish {
     pub fn change(self, members: &Membership) -> Change {
         let add = |voter, replaces| Change::Add {
             node: None,
-            address: (members.id_last() + 1).to_string(),
+            address: (members.highest_id() + 1).to_string(),
             voter,
             replaces,
         };

@@ -6,13 +6,13 @@ use std::sync::Arc;
 use quorate_raft::config::Config;
 use quorate_raft::entry::{Entry, Membership, Payload};
 use quorate_raft::invariants;
-use quorate_raft::membership::ClusterRefusal;
+use quorate_raft::membership::AdminRefusal;
 use quorate_raft::raft::Raft;
-use quorate_raft::ready::{ClusterEnd, Fact, FetchFor, Input, Ready, Write};
+use quorate_raft::ready::{AdminOutcome, FetchKind, Input, RaftEvent, Ready, Write};
 use quorate_raft::snapshot::SnapshotMeta;
 use quorate_raft::status::Role;
 use quorate_raft::types::{EntryId, Index, NodeId};
-use quorate_wal::{Content, Log, LogError, SnapshotFile};
+use quorate_wal::{Log, LogError, SnapshotFile, WriteRequest};
 
 use super::wire::{Filter, Flying, Wire};
 use quorate_sim::check::{Checks, Seen, Violation};
@@ -154,7 +154,7 @@ impl Cluster {
 
     /// Sets how many ticks a restarted node waits at most for its peers before it votes. Takes effect at each node's next start.
     pub(super) fn greet_for(&mut self, ticks: u64) {
-        self.nodes.values_mut().for_each(|node| node.config.greeting_ticks = ticks);
+        self.nodes.values_mut().for_each(|node| node.config.startup_grace_ticks = ticks);
     }
 
     /// Starts a node that is no member yet: its log is empty, and it knows no other node.
@@ -246,7 +246,7 @@ impl Cluster {
     }
 
     fn carry_out(&mut self, id: NodeId, ready: Ready) -> Result<(), String> {
-        for envelope in &ready.send {
+        for envelope in &ready.messages {
             broken(self.checks.on_sent(envelope))?;
             self.wire.send(envelope);
         }
@@ -259,12 +259,12 @@ impl Cluster {
             let plan = plan.ok_or("the log does not hold what is wanted back")?;
             let entries = plan.read(&disk).map_err(|error| error.to_string())?;
             running.raft.step(match fetch.purpose {
-                FetchFor::Append => Input::Fetched { peer: fetch.peer, entries },
-                FetchFor::Repair => Input::FetchedForRepair { peer: fetch.peer, entries },
+                FetchKind::Append => Input::Fetched { peer: fetch.peer, entries },
+                FetchKind::Repair => Input::FetchedForRepair { peer: fetch.peer, entries },
             });
             self.note(id, format!("reads {}.. back for {}", fetch.from, fetch.peer));
         }
-        for (from, last) in &ready.offers {
+        for (from, last) in &ready.snapshot_offers {
             self.note(id, format!("is offered the snapshot up to {last} by {from}"));
         }
         if let Some(last) = ready.refused_snapshot {
@@ -273,7 +273,7 @@ impl Cluster {
         if ready.snapshot_wanted {
             self.note(id, "should take a snapshot".into());
         }
-        for fact in &ready.facts {
+        for fact in &ready.events {
             self.note(id, describe_fact(fact));
         }
         match ready.accepted.as_slice() {
@@ -289,10 +289,10 @@ impl Cluster {
         for (ticket, index) in ready.reads {
             self.note(id, format!("ticket {ticket} may read at {index}"));
         }
-        for (ticket, index) in ready.leased {
+        for (ticket, index) in ready.lease_reads {
             self.note(id, format!("ticket {ticket} may read at {index} by the lease"));
         }
-        for (ticket, end) in ready.ended {
+        for (ticket, end) in ready.admin_outcomes {
             self.note(id, format!("ticket {ticket}: {}", describe_end(id, &end)));
         }
         self.apply(id, ready.apply_through)?;
@@ -348,7 +348,7 @@ impl Cluster {
         if batch.is_empty() {
             return Ok(());
         }
-        let contents = batch.iter().map(Content::from).collect::<Vec<_>>();
+        let contents = batch.iter().map(WriteRequest::from).collect::<Vec<_>>();
         match running.log.write(&contents) {
             Err(LogError::Full { .. }) => {}
             written => written.map_err(|error| error.to_string())?,
@@ -358,7 +358,7 @@ impl Cluster {
             batch.into_iter().partition(|write| write.number <= carried_out);
         running.written.extend(done);
         if let Some(from) = refused.first().map(|write| write.number) {
-            running.raft.step(Input::NoRoom { from });
+            running.raft.step(Input::DiskFull { from });
             self.checks.on_no_room(id, from);
         }
         Ok(())
@@ -516,59 +516,67 @@ impl Node {
 
 fn is_empty(ready: &Ready, applied: Index) -> bool {
     ready.write.is_none()
-        && ready.send.is_empty()
+        && ready.messages.is_empty()
         && ready.accepted.is_empty()
         && ready.refused.is_empty()
         && ready.reads.is_empty()
-        && ready.leased.is_empty()
+        && ready.lease_reads.is_empty()
         && ready.apply_through <= applied
         && ready.fetches.is_empty()
-        && ready.offers.is_empty()
+        && ready.snapshot_offers.is_empty()
         && ready.refused_snapshot.is_none()
         && !ready.snapshot_wanted
-        && ready.ended.is_empty()
-        && ready.facts.is_empty()
+        && ready.admin_outcomes.is_empty()
+        && ready.events.is_empty()
 }
 
-fn describe_fact(fact: &Fact) -> String {
+fn describe_fact(fact: &RaftEvent) -> String {
     match fact {
-        Fact::LeaderSuspected { leader } => format!("suspects {leader}"),
-        Fact::PreCampaign(term) => format!("asks for pre-votes in {term}"),
-        Fact::Campaign(term) => format!("asks for votes in {term}"),
-        Fact::BecameLeader(term) => format!("leads {term}"),
-        Fact::SteppedDown { term, reason } => format!("steps down from {term}: {reason}"),
-        Fact::Follows { term, leader } => format!("follows {leader} in {term}"),
-        Fact::Ignored { from, reason } => format!("ignores a message of {from}: {reason}"),
-        Fact::Members { members, .. } => describe_members(members),
-        Fact::HandsOver { to } => format!("hands over to {to}"),
-        Fact::Adopted { from, through } => format!("takes what it lacks up to {through} from {from}"),
-        Fact::GivesWay { to, reason } => format!("gives way to {to}: {reason}"),
-        Fact::LeaseGivenUp => "gives up its lease".into(),
-        Fact::VoteWithheld { from, after_start: true } => {
+        RaftEvent::LeaderSuspected { leader } => format!("suspects {leader}"),
+        RaftEvent::PreVoteStarted(term) => format!("asks for pre-votes in {term}"),
+        RaftEvent::ElectionStarted(term) => format!("asks for votes in {term}"),
+        RaftEvent::BecameLeader(term) => format!("leads {term}"),
+        RaftEvent::SteppedDown { term, reason } => format!("steps down from {term}: {reason}"),
+        RaftEvent::BecameFollower { term, leader } => format!("follows {leader} in {term}"),
+        RaftEvent::InvalidMessage { from, reason } => format!("ignores a message of {from}: {reason}"),
+        RaftEvent::MembershipChanged { members, .. } => describe_members(members),
+        RaftEvent::TransferStarted { to } => format!("hands over to {to}"),
+        RaftEvent::CaughtUpFromVoter { from, through } => {
+            format!("takes what it lacks up to {through} from {from}")
+        }
+        RaftEvent::AutoTransferStarted { to, reason } => format!("gives way to {to}: {reason}"),
+        RaftEvent::LeaseReleased => "gives up its lease".into(),
+        RaftEvent::VoteWithheld { from, after_start: true } => {
             format!("withholds its vote from {from}: it may have promised it before it started")
         }
-        Fact::VoteWithheld { from, after_start: false } => {
+        RaftEvent::VoteWithheld { from, after_start: false } => {
             format!("withholds its vote from {from}: it has promised it to a leader")
         }
-        Fact::LeadsOn { to } => format!("leads on: {to} has not taken over"),
-        Fact::Clock { node, is_off: true, .. } => format!("finds the clock of {node} far from a quorum's"),
-        Fact::Clock { node, is_off: false, .. } => format!("finds that the clock of {node} fits again"),
-        Fact::Paused => "pauses: its disk is full".into(),
-        Fact::Resumed => "goes on: there is room on its disk".into(),
-        Fact::Installed { last } => format!("goes on behind the snapshot up to {last}"),
-        Fact::Truncated { from } => format!("cuts its log from {from}"),
-        Fact::Damaged { entries: 1, first, .. } => format!("has lost {first}"),
-        Fact::Damaged { entries, first, last } => {
+        RaftEvent::TransferAborted { to } => format!("leads on: {to} has not taken over"),
+        RaftEvent::ClockSkew { node, exceeds_limit: true, .. } => {
+            format!("finds the clock of {node} far from a quorum's")
+        }
+        RaftEvent::ClockSkew { node, exceeds_limit: false, .. } => {
+            format!("finds that the clock of {node} fits again")
+        }
+        RaftEvent::WritesPaused => "pauses: its disk is full".into(),
+        RaftEvent::WritesResumed => "goes on: there is room on its disk".into(),
+        RaftEvent::SnapshotInstalled { last } => format!("goes on behind the snapshot up to {last}"),
+        RaftEvent::LogTruncated { from } => format!("cuts its log from {from}"),
+        RaftEvent::DamageDetected { entries: 1, first, .. } => format!("has lost {first}"),
+        RaftEvent::DamageDetected { entries, first, last } => {
             format!("has lost {entries} entries from {first} to {last}")
         }
-        Fact::StateLost { behind } => format!("has lost its state up to {behind}"),
-        Fact::CommittedElsewhere { last, by } => {
+        RaftEvent::SnapshotLost { base: behind } => format!("has lost its state up to {behind}"),
+        RaftEvent::CommitInferred { last, by } => {
             format!("hears from {by}, whose state is lost, that {last} is committed")
         }
-        Fact::Repaired { entries, from } => format!("gets {entries} back from {from}"),
-        Fact::Whole => "is whole again".into(),
-        Fact::Behind { last } => format!("holds less than it acknowledged: its log ends with {last}"),
-        Fact::CaughtUp { through } => format!("has caught up to {through}: votes and counts again"),
+        RaftEvent::EntriesRepaired { entries, from } => format!("gets {entries} back from {from}"),
+        RaftEvent::RepairCompleted => "is whole again".into(),
+        RaftEvent::RollbackDetected { last } => {
+            format!("holds less than it acknowledged: its log ends with {last}")
+        }
+        RaftEvent::Rejoined { through } => format!("has caught up to {through}: votes and counts again"),
     }
 }
 
@@ -587,15 +595,17 @@ fn describe_members(members: &Membership) -> String {
 }
 
 /// Formats the result of a membership change or leadership transfer. `leader` is the node that received the request.
-fn describe_end(leader: NodeId, end: &ClusterEnd) -> String {
+fn describe_end(leader: NodeId, end: &AdminOutcome) -> String {
     match end {
-        ClusterEnd::Done { node } if *node == Some(leader) => format!("{leader} leads already"),
-        ClusterEnd::Done { node: Some(node) } => format!("{node} is a member"),
-        ClusterEnd::Done { node: None } => "the members are as wanted".into(),
-        ClusterEnd::HandedOver { .. } => "the leadership was handed over".into(),
-        ClusterEnd::LeadershipLost => "the leadership was lost".into(),
-        ClusterEnd::Refused(ClusterRefusal::NotTakenOver { to }) => format!("{to} did not take over in time"),
-        ClusterEnd::Refused(refusal) => format!("refused: {refusal:?}"),
+        AdminOutcome::Done { node } if *node == Some(leader) => format!("{leader} leads already"),
+        AdminOutcome::Done { node: Some(node) } => format!("{node} is a member"),
+        AdminOutcome::Done { node: None } => "the members are as wanted".into(),
+        AdminOutcome::Transferred { .. } => "the leadership was handed over".into(),
+        AdminOutcome::LeadershipLost => "the leadership was lost".into(),
+        AdminOutcome::Refused(AdminRefusal::TransferTimedOut { to }) => {
+            format!("{to} did not take over in time")
+        }
+        AdminOutcome::Refused(refusal) => format!("refused: {refusal:?}"),
     }
 }
 

@@ -76,7 +76,7 @@ pub(super) fn execute(cluster: &mut Cluster, line: &str) -> Result<(), String> {
         ("image", [name]) => cluster.copy_disk(node(name)?),
         ("rollback", [name]) => cluster.put_back(node(name)?),
         ("refused" | "connected", [name, peer]) => connect(cluster, verb, node(name)?, node(peer)?),
-        ("outdated", [name]) => cluster.turn(node(name)?, vec![Input::OlderCopy]),
+        ("outdated", [name]) => cluster.turn(node(name)?, vec![Input::RollbackDetected]),
         ("expect", [name, words @ ..]) => cluster.expect(node(name)?, &words.join(" ")),
         (
             "fill" | "room" | "stall" | "write" | "fsync" | "sync" | "unstall" | "crash" | "restart",
@@ -137,7 +137,7 @@ fn ask(cluster: &mut Cluster, at: NodeId, change: Change) -> Result<(), String> 
 
 fn start(cluster: &mut Cluster, count: &str, options: &[&str]) -> Result<(), String> {
     // By default, voters do not send missing entries to a candidate (donation). Most scripts are clearer if the voter simply refuses.
-    let plain = Config { donation: false, ..Config::new(NodeId::new(1)) };
+    let plain = Config { vote_catch_up: false, ..Config::new(NodeId::new(1)) };
     let mut config = Config { election_timeout_ticks: 10, heartbeat_ticks: 2, ..plain };
     let (mut leader, mut drift, mut greeting) = (None, None, 0);
     for option in options {
@@ -156,7 +156,7 @@ fn start(cluster: &mut Cluster, count: &str, options: &[&str]) -> Result<(), Str
             "drift" => drift = Some(value),
             "greeting" => greeting = value,
             "without" => cluster.without_lease = NodeId::checked(value),
-            "donation" => config.donation = value == 1,
+            "donation" => config.vote_catch_up = value == 1,
             "segment-bytes" => cluster.segment_bytes = value,
             // The option name ends with a node id. For example, `priority2=0` gives node 2 the priority 0.
             name if name.starts_with("priority") => {

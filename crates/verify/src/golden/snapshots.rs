@@ -5,7 +5,7 @@ use quorate_raft::level::Level;
 use quorate_raft::ready::Input;
 use quorate_raft::snapshot::SnapshotMeta;
 use quorate_raft::types::NodeId;
-use quorate_wal::{Incoming, LogError, SnapshotFile, SnapshotWriter};
+use quorate_wal::{IncomingSnapshot, LogError, SnapshotFile, SnapshotWriter};
 
 use super::cluster::{Applied, Cluster, broken};
 use quorate_sim::node::storage;
@@ -41,7 +41,7 @@ impl Cluster {
         let source = source.ok_or("there is no snapshot")?;
         let chunk = |number| source.chunk(number).map_err(words)?.ok_or("a chunk is missing".to_owned());
         let disk = self.node(id)?.disk.clone();
-        let mut incoming = Incoming::begin(&disk, storage::SNAPSHOTS, &chunk(0)?).map_err(words)?;
+        let mut incoming = IncomingSnapshot::begin(&disk, storage::SNAPSHOTS, &chunk(0)?).map_err(words)?;
         while incoming.next() < incoming.chunks() {
             let next = incoming.next();
             incoming.take(next, &chunk(next)?).map_err(words)?;

@@ -14,7 +14,7 @@ const LIMITS: Limits = Limits { max_states: 1_000_000, max_bytes: 1 << 28 };
 
 fn bounds(nodes: u8, terms: u8, proposals: u8, crashes: u8) -> Bounds {
     let budgets = Budgets { proposals, crashes, ..Budgets::default() };
-    let world = World::of_voters(nodes);
+    let world = World::from_voters(nodes);
     Bounds { world, start: Start::Empty, terms, budgets, forgets_dead: true }
 }
 
@@ -94,7 +94,7 @@ fn every_state_with_snapshots_transfers_or_changes_keeps_all_rules() {
 /// entry. No committed entry may be lost.
 fn at_figure_8() -> Bounds {
     let budgets = Budgets { campaigns: Some(1), ..Budgets::default() };
-    let world = World { one_entry: true, ..World::of_voters(5) };
+    let world = World { one_entry: true, ..World::from_voters(5) };
     Bounds { world, start: Start::Figure8, terms: 4, budgets, forgets_dead: true }
 }
 

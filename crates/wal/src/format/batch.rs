@@ -22,12 +22,12 @@ use bytes::{Buf, BufMut, BytesMut};
 use quorate_raft::entry::{Entry, HardState, Payload};
 use quorate_raft::types::{EntryId, GroupId};
 
-use crate::format::record::{self, HEAD_LEN, Head, RecordKind, SECTOR, Seed, is_zero};
+use crate::format::record::{self, HEADER_LEN, RecordHeader, RecordKind, SECTOR, Seed, is_zero};
 use crate::format::segment::Position;
 
 /// The fields that the start record and the footer of a batch share.
 #[derive(Copy, Clone, PartialEq, Eq, Debug)]
-pub(crate) struct BatchHead {
+pub(crate) struct BatchHeader {
     /// The number of the batch. Batches are numbered without gaps.
     pub(crate) number: u64,
     /// Everything before this position was durable when the batch was written.
@@ -48,7 +48,7 @@ pub(crate) struct Run {
 /// The footer of a batch.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(crate) struct Footer {
-    pub(crate) head: BatchHead,
+    pub(crate) header: BatchHeader,
     /// The offset of the start record in the segment.
     pub(crate) start: u64,
     /// How many sectors of the batch were all zeros when it was written. Recovery uses the count to classify an invalid record:
@@ -60,7 +60,7 @@ pub(crate) struct Footer {
     pub(crate) runs: Vec<Run>,
 }
 
-impl BatchHead {
+impl BatchHeader {
     fn put(&self, out: &mut impl BufMut) {
         out.put_u64_le(self.number);
         out.put_u64_le(self.durable.segment);
@@ -69,12 +69,12 @@ impl BatchHead {
         out.put_u32_le(self.records);
     }
 
-    /// Decodes a `BatchHead` from the front of `body`, and advances `body` past it. Returns `None` if `body` is too short.
-    pub(crate) fn take(body: &mut &[u8]) -> Option<BatchHead> {
-        if body.len() < BATCH_HEAD_LEN {
+    /// Decodes a `BatchHeader` from the front of `body`, and advances `body` past it. Returns `None` if `body` is too short.
+    pub(crate) fn take(body: &mut &[u8]) -> Option<BatchHeader> {
+        if body.len() < BATCH_HEADER_LEN {
             return None;
         }
-        Some(BatchHead {
+        Some(BatchHeader {
             number: body.get_u64_le(),
             durable: Position { segment: body.get_u64_le(), offset: body.get_u64_le() },
             records_len: body.get_u32_le(),
@@ -86,10 +86,10 @@ impl BatchHead {
 impl Footer {
     /// Decodes the body of a footer.
     pub(crate) fn decode(mut body: &[u8]) -> Option<Footer> {
-        if body.len() != SECTOR - HEAD_LEN {
+        if body.len() != SECTOR - HEADER_LEN {
             return None;
         }
-        let head = BatchHead::take(&mut body)?;
+        let header = BatchHeader::take(&mut body)?;
         let start = body.get_u64_le();
         let zero_sectors = body.get_u32_le();
         let runs_len = body.get_u32_le() as usize;
@@ -103,7 +103,7 @@ impl Footer {
                 len: body.get_u64_le(),
             })
             .collect();
-        Some(Footer { head, start, zero_sectors, hard_state, runs })
+        Some(Footer { header, start, zero_sectors, hard_state, runs })
     }
 }
 
@@ -172,8 +172,8 @@ impl Encoder {
 
     /// Adds a record with term and vote.
     pub(crate) fn hard_state(&mut self, hard_state: HardState) {
-        let head = Head::plain(RecordKind::HardState, self.group);
-        record::push(&mut self.out, self.seed, self.base, head, |out| put_hard_state(out, hard_state));
+        let header = RecordHeader::plain(RecordKind::HardState, self.group);
+        record::push(&mut self.out, self.seed, self.base, header, |out| put_hard_state(out, hard_state));
         self.hard_state = hard_state;
         self.records += 1;
     }
@@ -213,7 +213,7 @@ impl Encoder {
     }
 
     fn put_entry(&mut self, kind: RecordKind, entry: &Entry) {
-        let head = Head {
+        let header = RecordHeader {
             kind,
             group: self.group,
             term: entry.id.term.0,
@@ -222,7 +222,7 @@ impl Encoder {
             uptime_ms: entry.uptime_ms,
         };
         self.entry_offsets.push(self.base + self.out.len() as u64);
-        record::push(&mut self.out, self.seed, self.base, head, |out| match &entry.payload {
+        record::push(&mut self.out, self.seed, self.base, header, |out| match &entry.payload {
             Payload::Noop => {}
             Payload::Command(command) => out.put_slice(command),
             Payload::Membership(membership) => membership.encode(out),
@@ -256,19 +256,24 @@ impl Encoder {
         self.start = self.out.len();
         self.records = 1;
         self.runs.clear();
-        self.out.put_bytes(0, HEAD_LEN + BATCH_HEAD_LEN);
+        self.out.put_bytes(0, HEADER_LEN + BATCH_HEADER_LEN);
     }
 
     fn close_batch(&mut self) {
         let records_len =
             u32::try_from(self.out.len() - self.start).expect("a turn's bytes are bounded far below 4 GiB");
         let batch =
-            BatchHead { number: self.number, durable: self.durable, records_len, records: self.records };
+            BatchHeader { number: self.number, durable: self.durable, records_len, records: self.records };
         let start_offset = self.base + self.start as u64;
 
-        let start = &mut self.out[self.start..self.start + HEAD_LEN + BATCH_HEAD_LEN];
-        batch.put(&mut &mut start[HEAD_LEN..]);
-        record::put_head(start, self.seed, start_offset, Head::plain(RecordKind::Start, self.group));
+        let start = &mut self.out[self.start..self.start + HEADER_LEN + BATCH_HEADER_LEN];
+        batch.put(&mut &mut start[HEADER_LEN..]);
+        record::put_header(
+            start,
+            self.seed,
+            start_offset,
+            RecordHeader::plain(RecordKind::Start, self.group),
+        );
 
         self.out.put_bytes(0, self.out.len().next_multiple_of(SECTOR) - self.out.len());
         let zero_sectors = zero_sectors(&self.out[self.start..]);
@@ -277,9 +282,9 @@ impl Encoder {
             &mut self.out,
             self.seed,
             self.base,
-            Head::plain(RecordKind::Footer, self.group),
+            RecordHeader::plain(RecordKind::Footer, self.group),
             |out| {
-                let end = out.len() + SECTOR - HEAD_LEN;
+                let end = out.len() + SECTOR - HEADER_LEN;
                 batch.put(out);
                 out.put_u64_le(start_offset);
                 out.put_u32_le(zero_sectors);
@@ -298,20 +303,20 @@ impl Encoder {
 }
 
 fn put_hard_state(out: &mut BytesMut, hard_state: HardState) {
-    hard_state.numbers().into_iter().for_each(|number| out.put_u64_le(number));
+    hard_state.to_words().into_iter().for_each(|number| out.put_u64_le(number));
 }
 
 /// Decodes a hard state from a body of at least [`HARD_STATE_LEN`] bytes. `None` if a number is out of its bounds.
 pub(crate) fn take_hard_state(body: &mut impl Buf) -> Option<HardState> {
-    HardState::of_numbers([body.get_u64_le(), body.get_u64_le()])
+    HardState::from_words([body.get_u64_le(), body.get_u64_le()])
 }
 
 /// Encodes the seal: the sector that ends a segment.
 pub(crate) fn seal(seed: Seed, offset: u64, group: GroupId, next_segment: u64) -> BytesMut {
     let mut sector = BytesMut::with_capacity(SECTOR);
-    record::push(&mut sector, seed, offset, Head::plain(RecordKind::Seal, group), |out| {
+    record::push(&mut sector, seed, offset, RecordHeader::plain(RecordKind::Seal, group), |out| {
         out.put_u64_le(next_segment);
-        out.put_bytes(0, SECTOR - HEAD_LEN - 8);
+        out.put_bytes(0, SECTOR - HEADER_LEN - 8);
     });
     assert!(sector.len() == SECTOR, "a seal fills its sector");
     sector
@@ -324,9 +329,9 @@ pub(crate) fn zero_sectors(bytes: &[u8]) -> u32 {
 }
 
 /// The length in bytes of the fields that appear in both the first record and the footer of a batch.
-pub(crate) const BATCH_HEAD_LEN: usize = 32;
+pub(crate) const BATCH_HEADER_LEN: usize = 32;
 /// How many runs (ranges of consecutive entries of one term) fit into the sector of a footer.
-pub(crate) const MAX_RUNS: usize = (SECTOR - HEAD_LEN - BATCH_HEAD_LEN - 16 - HARD_STATE_LEN) / 24;
+pub(crate) const MAX_RUNS: usize = (SECTOR - HEADER_LEN - BATCH_HEADER_LEN - 16 - HARD_STATE_LEN) / 24;
 /// Length of term and vote in bytes.
 pub(crate) const HARD_STATE_LEN: usize = 16;
 /// The encoder frees a buffer that grew beyond this size, in bytes.

@@ -88,7 +88,7 @@ impl RecordKind {
 
 /// The header fields of a record. Term, index and timestamp are zero if the record holds no entry.
 #[derive(Copy, Clone, PartialEq, Eq, Debug)]
-pub(crate) struct Head {
+pub(crate) struct RecordHeader {
     pub(crate) kind: RecordKind,
     pub(crate) group: GroupId,
     pub(crate) term: u64,
@@ -97,91 +97,93 @@ pub(crate) struct Head {
     pub(crate) uptime_ms: u64,
 }
 
-impl Head {
+impl RecordHeader {
     /// Creates the header for a record that holds no log entry, such as a hard state or a footer.
-    pub(crate) fn plain(kind: RecordKind, group: GroupId) -> Head {
-        Head { kind, group, term: 0, index: 0, timestamp_ms: 0, uptime_ms: 0 }
+    pub(crate) fn plain(kind: RecordKind, group: GroupId) -> RecordHeader {
+        RecordHeader { kind, group, term: 0, index: 0, timestamp_ms: 0, uptime_ms: 0 }
     }
 }
 
 /// A record whose checksum is correct.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(crate) struct Record {
-    pub(crate) head: Head,
+    pub(crate) header: RecordHeader,
     /// The position of the record's body in the buffer from which the record was decoded.
     pub(crate) body: std::ops::Range<usize>,
     /// The offset at which the next record may begin, in the buffer from which this record was decoded.
     pub(crate) next: usize,
 }
 
-/// The result of trying to decode a record at a given offset ([`look`]).
+/// The result of trying to decode a record at a given offset ([`decode`]).
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub(crate) enum FoundRecord {
+pub(crate) enum Decoded {
     /// A record with a correct checksum.
     Record(Record),
     /// The rest of the sector is empty.
     Nothing,
     /// The given bytes end before the record does. This many bytes are needed, counted from the start of the record.
-    CutOff(usize),
+    Incomplete(usize),
     /// The bytes at the offset are not a valid record. Holds the reason.
-    Flawed(&'static str),
+    Invalid(&'static str),
 }
 
 /// Appends a record. `base` is the offset in the file at which `out` begins.
-pub(crate) fn push(out: &mut BytesMut, seed: Seed, base: u64, head: Head, body: impl FnOnce(&mut BytesMut)) {
+pub(crate) fn push(
+    out: &mut BytesMut,
+    seed: Seed,
+    base: u64,
+    header: RecordHeader,
+    body: impl FnOnce(&mut BytesMut),
+) {
     let at = out.len();
     assert!((base + at as u64).is_multiple_of(ALIGN as u64), "records stand at multiples of 8");
-    out.put_bytes(0, HEAD_LEN);
+    out.put_bytes(0, HEADER_LEN);
     body(out);
-    put_head(&mut out[at..], seed, base + at as u64, head);
+    put_header(&mut out[at..], seed, base + at as u64, header);
     out.put_bytes(0, out.len().next_multiple_of(ALIGN) - out.len());
 }
 
-/// Writes the header of a record whose body is already in place, in `record[HEAD_LEN..]`.
-pub(crate) fn put_head(record: &mut [u8], seed: Seed, offset: u64, head: Head) {
+/// Writes the header of a record whose body is already in place, in `record[HEADER_LEN..]`.
+pub(crate) fn put_header(record: &mut [u8], seed: Seed, offset: u64, header: RecordHeader) {
     let len = u32::try_from(record.len()).expect("the writer checked that entries are far below 4 GiB");
     record[4..8].copy_from_slice(&len.to_le_bytes());
-    record[8..12].copy_from_slice(&[head.kind as u8, 0, 0, 0]);
-    record[12..16].copy_from_slice(&head.group.0.to_le_bytes());
-    record[16..24].copy_from_slice(&head.term.to_le_bytes());
-    record[24..32].copy_from_slice(&head.index.to_le_bytes());
-    record[32..40].copy_from_slice(&head.timestamp_ms.to_le_bytes());
-    record[40..48].copy_from_slice(&head.uptime_ms.to_le_bytes());
+    record[8..12].copy_from_slice(&[header.kind as u8, 0, 0, 0]);
+    record[12..16].copy_from_slice(&header.group.0.to_le_bytes());
+    record[16..24].copy_from_slice(&header.term.to_le_bytes());
+    record[24..32].copy_from_slice(&header.index.to_le_bytes());
+    record[32..40].copy_from_slice(&header.timestamp_ms.to_le_bytes());
+    record[40..48].copy_from_slice(&header.uptime_ms.to_le_bytes());
     let checksum = seed.checksum(offset, &record[4..]);
     record[0..4].copy_from_slice(&checksum.to_le_bytes());
 }
 
 /// Decodes the record at `at` in `bytes`. `base` is the offset in the file at which `bytes` begins. No content of
 /// `bytes` causes a panic.
-pub(crate) fn look(bytes: &[u8], at: usize, seed: Seed, base: u64) -> FoundRecord {
-    let Some(rest) = bytes.get(at..) else { return FoundRecord::CutOff(8) };
-    let Some(mut start) = rest.get(..8) else { return FoundRecord::CutOff(8) };
+pub(crate) fn decode(bytes: &[u8], at: usize, seed: Seed, base: u64) -> Decoded {
+    let Some(rest) = bytes.get(at..) else { return Decoded::Incomplete(8) };
+    let Some(mut start) = rest.get(..8) else { return Decoded::Incomplete(8) };
     let checksum = start.get_u32_le();
     let len = start.get_u32_le() as usize;
     if len == 0 {
-        return if checksum == 0 {
-            FoundRecord::Nothing
-        } else {
-            FoundRecord::Flawed("a record without a length")
-        };
+        return if checksum == 0 { Decoded::Nothing } else { Decoded::Invalid("a record without a length") };
     }
-    if len < HEAD_LEN {
-        return FoundRecord::Flawed("a record shorter than its header");
+    if len < HEADER_LEN {
+        return Decoded::Invalid("a record shorter than its header");
     }
     let Some(record) = rest.get(..len.next_multiple_of(ALIGN)) else {
-        return FoundRecord::CutOff(len.next_multiple_of(ALIGN));
+        return Decoded::Incomplete(len.next_multiple_of(ALIGN));
     };
     if seed.checksum(base + at as u64, &record[4..len]) != checksum {
-        return FoundRecord::Flawed("the checksum does not match the bytes at this place");
+        return Decoded::Invalid("the checksum does not match the bytes at this place");
     }
     if record[len..].iter().any(|byte| *byte != 0) {
-        return FoundRecord::Flawed("the padding after a record is not zero");
+        return Decoded::Invalid("the padding after a record is not zero");
     }
     let Some(kind) = RecordKind::of(record[8]) else {
-        return FoundRecord::Flawed("a record of an unknown kind");
+        return Decoded::Invalid("a record of an unknown kind");
     };
-    let mut fields = &record[12..HEAD_LEN];
-    let head = Head {
+    let mut fields = &record[12..HEADER_LEN];
+    let header = RecordHeader {
         kind,
         group: GroupId(fields.get_u32_le()),
         term: fields.get_u64_le(),
@@ -189,18 +191,18 @@ pub(crate) fn look(bytes: &[u8], at: usize, seed: Seed, base: u64) -> FoundRecor
         timestamp_ms: fields.get_u64_le(),
         uptime_ms: fields.get_u64_le(),
     };
-    FoundRecord::Record(Record {
-        head,
-        body: at + HEAD_LEN..at + len,
+    Decoded::Record(Record {
+        header,
+        body: at + HEADER_LEN..at + len,
         next: at + len.next_multiple_of(ALIGN),
     })
 }
 
 /// A quick test whether `bytes` begins like a record header of the Raft group `group`. It is used to search for the next record
-/// after a damaged one; only [`look`] verifies the checksum.
+/// after a damaged one; only [`decode`] verifies the checksum.
 pub(crate) fn may_begin(bytes: &[u8], group: GroupId) -> bool {
-    let Some(head) = bytes.first_chunk::<16>() else { return false };
-    RecordKind::of(head[8]).is_some() && head[9..12] == [0; 3] && head[12..] == group.0.to_le_bytes()
+    let Some(header) = bytes.first_chunk::<16>() else { return false };
+    RecordKind::of(header[8]).is_some() && header[9..12] == [0; 3] && header[12..] == group.0.to_le_bytes()
 }
 
 /// Whether all bytes are zero. A sector that was never written reads as zeros, because segments are created empty and
@@ -210,7 +212,7 @@ pub(crate) fn is_zero(bytes: &[u8]) -> bool {
 }
 
 /// The length of a record header in bytes.
-pub(crate) const HEAD_LEN: usize = 48;
+pub(crate) const HEADER_LEN: usize = 48;
 /// Records start at offsets that are multiples of this many bytes.
 pub(crate) const ALIGN: usize = 8;
 /// The unit that a disk writes completely or not at all, in bytes.

@@ -16,7 +16,7 @@ use quorate_raft::types::{ClusterId, EntryId, GroupId, Index};
 use crate::disk::Disk;
 use crate::error::LogError;
 use crate::format::record::SECTOR;
-use crate::log::preallocate::{SPARE_FILE, Spare};
+use crate::log::preallocate::{PREALLOCATED_FILE, PreallocatedSegment};
 
 /// A position in the log: segment number and byte offset. Positions are ordered as the log was written.
 #[derive(Copy, Clone, PartialEq, Eq, PartialOrd, Ord, Debug)]
@@ -47,7 +47,7 @@ pub(crate) struct SegmentHeader {
 
 /// The summary of a segment that the log keeps in memory. Compaction uses it to decide which segments to remove.
 #[derive(Copy, Clone, PartialEq, Eq, Debug)]
-pub(crate) struct SegmentMark {
+pub(crate) struct SegmentSummary {
     pub(crate) segment: u64,
     /// The last entry of the log when the segment was created.
     pub(crate) previous: EntryId,
@@ -56,7 +56,7 @@ pub(crate) struct SegmentMark {
     pub(crate) lowest: Option<Index>,
 }
 
-impl SegmentMark {
+impl SegmentSummary {
     pub(crate) fn note(&mut self, index: Index) {
         self.lowest = Some(self.lowest.map_or(index, |lowest| lowest.min(index)));
     }
@@ -78,8 +78,8 @@ impl SegmentHeader {
             self.previous.term.0,
             self.previous.index.0,
             self.batch,
-            self.hard_state.numbers()[0],
-            self.hard_state.numbers()[1],
+            self.hard_state.to_words()[0],
+            self.hard_state.to_words()[1],
         ] {
             out.put_u64_le(number);
         }
@@ -118,7 +118,7 @@ impl SegmentHeader {
             previous_end: fields.get_u64_le(),
             previous: EntryId::new(fields.get_u64_le(), fields.get_u64_le()),
             batch: fields.get_u64_le(),
-            hard_state: HardState::of_numbers([fields.get_u64_le(), fields.get_u64_le()])
+            hard_state: HardState::from_words([fields.get_u64_le(), fields.get_u64_le()])
                 .ok_or_else(|| LogError::corrupt(file, 0, "a term or a vote is out of range"))?,
         })
     }
@@ -134,32 +134,32 @@ impl SegmentHeader {
 pub(crate) fn create<D: Disk>(
     disk: &D,
     header: &SegmentHeader,
-    spare: Option<Spare<D::File>>,
+    preallocated: Option<PreallocatedSegment<D::File>>,
 ) -> Result<D::File, LogError> {
     assert!(header.len.is_multiple_of(SECTOR as u64), "a segment is made of whole sectors");
     assert!(header.len > SECTOR as u64, "a segment has room for more than its header");
     let name = segment_name(header.segment);
-    let (file, beside) = match spare {
-        Some(spare) => {
-            assert!(spare.len == header.len, "a spare file has the length of the segment");
-            (spare.file, SPARE_FILE.to_owned())
+    let (file, tmp_name) = match preallocated {
+        Some(preallocated) => {
+            assert!(preallocated.len == header.len, "a spare file has the length of the segment");
+            (preallocated.file, PREALLOCATED_FILE.to_owned())
         }
         None => {
-            let beside = format!("{name}{BESIDE}");
-            (reserve(disk, &beside, header.len)?, beside)
+            let tmp_name = format!("{name}{TMP_SUFFIX}");
+            (reserve(disk, &tmp_name, header.len)?, tmp_name)
         }
     };
-    let failed = |error| LogError::io("cannot make", &beside, error);
+    let failed = |error| LogError::io("cannot make", &tmp_name, error);
     disk.write_at(&file, &header.encode(), 0).map_err(failed)?;
     disk.sync(&file).map_err(failed)?;
-    disk.rename(&beside, &name).map_err(failed)?;
+    disk.rename(&tmp_name, &name).map_err(failed)?;
     disk.sync_dir(SEGMENT_DIR).map_err(failed)?;
     Ok(file)
 }
 
 /// Creates a temporary file of `len` bytes with reserved space. An older file with this name is removed.
 pub(crate) fn reserve<D: Disk>(disk: &D, name: &str, len: u64) -> Result<D::File, LogError> {
-    let segment = name.trim_end_matches(BESIDE);
+    let segment = name.trim_end_matches(TMP_SUFFIX);
     let failed = |error| LogError::io("cannot make", name, error);
     match disk.remove(name) {
         Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(failed(error)),
@@ -203,7 +203,7 @@ pub(crate) fn segment_of_name(name: &str) -> Option<u64> {
 pub(crate) const FIRST_SEGMENT: u64 = 1;
 /// The value of `previous_end` in the header of a segment that has no predecessor, because it begins the log after a
 /// received snapshot.
-pub(crate) const FOLLOWS_NOTHING: u64 = u64::MAX;
+pub(crate) const NO_PREDECESSOR: u64 = u64::MAX;
 /// The smallest permitted length of a segment, in bytes.
 pub(crate) const MIN_SEGMENT_BYTES: u64 = 4096;
 /// The longest segment in bytes: recovery holds one segment in memory.
@@ -211,7 +211,7 @@ pub(crate) const MAX_SEGMENT_BYTES: usize = 1 << 30;
 /// The directory of the segments.
 pub(crate) const SEGMENT_DIR: &str = "wal";
 /// The file name suffix of a temporary file that is still being written.
-pub(crate) const BESIDE: &str = ".tmp";
+pub(crate) const TMP_SUFFIX: &str = ".tmp";
 /// The format version of segments and small files: this program writes it, and reads no newer one.
 pub(crate) const FORMAT_VERSION: u32 = 0;
 const SUFFIX: &str = ".seg";

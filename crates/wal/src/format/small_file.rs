@@ -14,7 +14,7 @@ use bytes::{Buf, BufMut};
 
 use crate::disk::Disk;
 use crate::error::LogError;
-use crate::format::segment::{BESIDE, FORMAT_VERSION};
+use crate::format::segment::{FORMAT_VERSION, TMP_SUFFIX};
 
 /// Reads and checks the whole file `name`, and returns its contents without the header. Returns `None` if the file does not exist.
 pub(crate) fn read<D: Disk>(disk: &D, name: &str, magic: [u8; 8]) -> Result<Option<Vec<u8>>, LogError> {
@@ -29,14 +29,14 @@ pub(crate) fn read<D: Disk>(disk: &D, name: &str, magic: [u8; 8]) -> Result<Opti
     let Some(len) = len else { return Err(LogError::corrupt(name, 0, "the file is far too long")) };
     let bytes = crate::log::read::read_chunk(disk, &file, 0, len).map_err(failed)?;
     let mut fields = &bytes[..];
-    if bytes.len() < HEAD_LEN || !bytes.starts_with(&magic) {
+    if bytes.len() < HEADER_LEN || !bytes.starts_with(&magic) {
         return Err(LogError::corrupt(name, 0, "the first bytes of the file are wrong"));
     }
     fields.advance(magic.len());
     let found = fields.get_u32_le();
     let body_len = fields.get_u32_le() as usize;
     let checksum = fields.get_u32_le();
-    if fields.len() != body_len || checksum_of(&bytes[..HEAD_LEN - 4], fields) != checksum {
+    if fields.len() != body_len || checksum_of(&bytes[..HEADER_LEN - 4], fields) != checksum {
         return Err(LogError::corrupt(name, 0, "the checksum of the file does not match"));
     }
     // Check the version after the checksum, so that a damaged version number is reported as damage and not as a newer format.
@@ -51,37 +51,37 @@ pub(crate) fn read<D: Disk>(disk: &D, name: &str, magic: [u8; 8]) -> Result<Opti
 /// # Errors
 /// [`LogError::Full`] if the disk has no space: the old file is unchanged. [`LogError::Io`].
 pub(crate) fn replace<D: Disk>(disk: &D, name: &str, magic: [u8; 8], body: &[u8]) -> Result<(), LogError> {
-    assert!(body.len() <= MAX_SMALL_FILE_BYTES - HEAD_LEN, "what is written can be read again");
+    assert!(body.len() <= MAX_SMALL_FILE_BYTES - HEADER_LEN, "what is written can be read again");
     let failed = |error| LogError::io("cannot write", name, error);
-    let mut bytes = Vec::with_capacity(HEAD_LEN + body.len());
+    let mut bytes = Vec::with_capacity(HEADER_LEN + body.len());
     bytes.put_slice(&magic);
     bytes.put_u32_le(FORMAT_VERSION);
     bytes.put_u32_le(u32::try_from(body.len()).expect("a small file is small"));
     bytes.put_u32_le(checksum_of(&bytes, body));
     bytes.put_slice(body);
 
-    let beside = format!("{name}{BESIDE}");
-    match disk.remove(&beside) {
+    let tmp_name = format!("{name}{TMP_SUFFIX}");
+    match disk.remove(&tmp_name) {
         Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(failed(error)),
         Ok(()) | Err(_) => {}
     }
-    let written = disk.create(&beside).and_then(|file| {
+    let written = disk.create(&tmp_name).and_then(|file| {
         disk.write_at(&file, &bytes, 0)?;
         disk.sync(&file)
     });
     if let Err(error) = written {
         // If the temporary file cannot be removed now, the next attempt removes it.
-        let _ = disk.remove(&beside);
-        return Err(LogError::of_growing("cannot write", name, error));
+        let _ = disk.remove(&tmp_name);
+        return Err(LogError::io_or_full("cannot write", name, error));
     }
-    disk.rename(&beside, name).map_err(failed)?;
+    disk.rename(&tmp_name, name).map_err(failed)?;
     disk.sync_dir(name.rsplit_once('/').map_or("", |(directory, _)| directory)).map_err(failed)
 }
 
-fn checksum_of(head: &[u8], body: &[u8]) -> u32 {
-    crc32c::crc32c_append(crc32c::crc32c(head), body)
+fn checksum_of(header: &[u8], body: &[u8]) -> u32 {
+    crc32c::crc32c_append(crc32c::crc32c(header), body)
 }
 
-const HEAD_LEN: usize = 20;
+const HEADER_LEN: usize = 20;
 /// The size limit in bytes, including the header, for a file that this module reads or writes.
 const MAX_SMALL_FILE_BYTES: usize = 1 << 20;

@@ -13,11 +13,11 @@ use quorate_raft::types::{EntryId, Index};
 use crate::disk::Disk;
 use crate::error::LogError;
 use crate::format::record::SECTOR;
-use crate::format::segment::{Position, SegmentMark, segment_name};
+use crate::format::segment::{Position, SegmentSummary, segment_name};
 use crate::log::Log;
 use crate::log::index::LogIndex;
 use crate::meta::manifest::Manifest;
-use crate::recovery::open::{Anew, LogOptions, begin_anew};
+use crate::recovery::open::{LogOptions, LogReset, reset_log};
 use crate::recovery::snapshot_selection;
 use crate::snapshot;
 use crate::snapshot::file::file_name;
@@ -58,10 +58,10 @@ impl<D: Disk> Log<D> {
             }
         }
         if let Some((place, base)) = self.first_to_keep(through) {
-            let first_segment = self.marks[place].segment;
+            let first_segment = self.summaries[place].segment;
             let LogOptions { cluster, group, .. } = self.options;
             Manifest { cluster, group, first_segment, base }.write(self.dir.disk())?;
-            for mark in self.marks.drain(..place) {
+            for mark in self.summaries.drain(..place) {
                 let name = segment_name(mark.segment);
                 let removed = self.dir.disk().remove(&name);
                 removed.map_err(|error| LogError::io("cannot remove", &name, error))?;
@@ -69,24 +69,25 @@ impl<D: Disk> Log<D> {
             self.index.compact(base);
         }
         if let Some(newest) = newest {
-            snapshot_selection::remove_aside(self.dir.disk(), newest)?;
+            snapshot_selection::remove_quarantined(self.dir.disk(), newest)?;
         }
         assert!(self.index.base().index <= self.index.last().index, "the log ends where it begins, or later");
         Ok(self.index.base())
     }
 
-    /// Finds the newest segment with which the log can begin after compaction. Returns its position in `marks`, and the new base:
+    /// Finds the newest segment with which the log can begin after compaction. Returns its position in `summaries`, and the new base:
     /// the entry that was last in the log when the segment was created.
     ///
     /// Truncations make two checks necessary. The new base must still be in the log. And no segment that is kept may hold an
     /// entry at or below the index of the new base.
     fn first_to_keep(&self, through: Index) -> Option<(usize, EntryId)> {
         let mut lowest = None;
-        for (place, mark) in self.marks.iter().enumerate().skip(1).rev() {
+        for (place, mark) in self.summaries.iter().enumerate().skip(1).rev() {
             lowest = [lowest, mark.lowest].into_iter().flatten().min();
             let base = mark.previous;
-            let stands = base.index >= self.index.base().index && self.index.term_at(base.index) == base.term;
-            if base.index <= through && stands && lowest.is_none_or(|lowest| lowest > base.index) {
+            let is_present =
+                base.index >= self.index.base().index && self.index.term_at(base.index) == base.term;
+            if base.index <= through && is_present && lowest.is_none_or(|lowest| lowest > base.index) {
                 return Some((place, base));
             }
         }
@@ -108,26 +109,30 @@ impl<D: Disk> Log<D> {
             assert!(self.base() == meta.last, "the log goes on behind the snapshot");
             return Ok(true);
         }
-        let anew =
-            Anew { base: meta.last, segment: self.end.segment + 1, batch: self.next_batch, hard_state };
-        let begun = begin_anew(self.dir.disk(), &self.options, anew);
+        let reset =
+            LogReset { base: meta.last, segment: self.end.segment + 1, batch: self.next_batch, hard_state };
+        let begun = reset_log(self.dir.disk(), &self.options, reset);
         if matches!(begun, Err(LogError::Full { .. })) {
             // Remove the new segment of the failed install. That is safe, because the file LOG does not refer to it yet.
-            let _ = self.dir.disk().remove(&segment_name(anew.segment));
+            let _ = self.dir.disk().remove(&segment_name(reset.segment));
         }
         let (file, len) = begun?;
-        for mark in self.marks.drain(..) {
+        for mark in self.summaries.drain(..) {
             let name = segment_name(mark.segment);
             self.dir.disk().remove(&name).map_err(|error| LogError::io("cannot remove", &name, error))?;
         }
         self.file = file;
         self.segment_len = len;
-        self.first_batch = anew.batch;
-        self.end = Position { segment: anew.segment, offset: SECTOR as u64 };
+        self.first_batch = reset.batch;
+        self.end = Position { segment: reset.segment, offset: SECTOR as u64 };
         self.durable = self.end;
         self.hard_state = hard_state;
-        self.index = LogIndex::new(anew.base);
-        self.marks.push_back(SegmentMark { segment: anew.segment, previous: anew.base, lowest: None });
+        self.index = LogIndex::new(reset.base);
+        self.summaries.push_back(SegmentSummary {
+            segment: reset.segment,
+            previous: reset.base,
+            lowest: None,
+        });
         self.written_bytes += SECTOR as u64;
         assert!(self.last() == meta.last, "log and snapshot meet");
         Ok(false)

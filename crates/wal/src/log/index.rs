@@ -64,7 +64,7 @@ impl LogIndex {
 
     /// The reason why the entry `id` cannot be appended: its index is compacted, it would leave a gap, or its term is
     /// lower than that of the previous entry. `None` if it can be appended.
-    pub(crate) fn refuses(&self, id: EntryId) -> Option<&'static str> {
+    pub(crate) fn append_error(&self, id: EntryId) -> Option<&'static str> {
         if id.index <= self.base.index {
             return Some("an entry at or below the base of the log");
         }
@@ -77,9 +77,9 @@ impl LogIndex {
     /// Adds an entry whose record is at `place`. Entries with this index or a higher one are truncated.
     ///
     /// # Panics
-    /// If [`LogIndex::refuses`] gives a reason.
+    /// If [`LogIndex::append_error`] gives a reason.
     pub(crate) fn append(&mut self, id: EntryId, place: Position) {
-        assert!(self.refuses(id).is_none(), "the log is consecutive and its terms never fall");
+        assert!(self.append_error(id).is_none(), "the log is consecutive and its terms never fall");
         if id.index <= self.last.index {
             self.truncate(id.index);
         }
@@ -120,9 +120,9 @@ impl LogIndex {
     /// Records that a new copy of the entry `id` is at `place`. If the entry was damaged, reads use the copy from now
     /// on. Returns false if the log holds no such entry.
     pub(crate) fn repair(&mut self, id: EntryId, place: Position) -> bool {
-        let stands =
+        let is_present =
             id.index > self.base.index && id.index <= self.last.index && self.term_at(id.index) == id.term;
-        if stands && self.damaged.remove(&id.index) {
+        if is_present && self.damaged.remove(&id.index) {
             let at = self.extents.partition_point(|extent| extent.last < id.index);
             let extent = &mut self.extents[at];
             assert!(
@@ -131,7 +131,7 @@ impl LogIndex {
             );
             extent.place = place;
         }
-        stands
+        is_present
     }
 
     /// The entries whose bytes are lost, in ascending order.
@@ -182,10 +182,10 @@ impl LogIndex {
         assert!(self.term_at(base.index) == base.term, "what is compacted stands in the log");
         self.extents.retain(|extent| extent.last > base.index);
         let after = self.term_starts.partition_point(|start| start.index <= base.index.next());
-        let goes_on = base.index < self.last.index;
+        let continues = base.index < self.last.index;
         let term = self.term_at(base.index.next().min(self.last.index));
         self.term_starts.drain(..after);
-        if goes_on {
+        if continues {
             self.term_starts.insert(0, EntryId { term, index: base.index.next() });
         }
         self.base = base;

@@ -18,17 +18,19 @@ use crate::disk::Disk;
 use crate::error::LogError;
 use crate::format::batch::{Encoder, seal};
 use crate::format::record::{SECTOR, Seed};
-use crate::format::segment::{MAX_SEGMENT_BYTES, Position, SegmentHeader, SegmentMark, create, segment_name};
+use crate::format::segment::{
+    MAX_SEGMENT_BYTES, Position, SegmentHeader, SegmentSummary, create, segment_name,
+};
 use crate::log::index::LogIndex;
-use crate::log::preallocate::{NextFile, Spare};
+use crate::log::preallocate::{NextFile, PreallocatedSegment};
 use crate::log::read::{MAX_EXTENTS, ReadPlan};
-use crate::meta::closed::{self, Closing};
+use crate::meta::closed::{self, ShutdownRecord};
 use crate::meta::data_dir::DataDir;
 use crate::recovery::open::{LogOptions, OpenedLog, open};
 
 /// The parts of a [`Write`] that go to the disk: everything except its messages.
 #[derive(Copy, Clone, Debug)]
-pub struct Content<'a> {
+pub struct WriteRequest<'a> {
     /// The number of the write. Numbers only rise.
     pub number: WriteNumber,
     /// Term and vote, if they changed.
@@ -44,9 +46,9 @@ pub struct Content<'a> {
     pub entries: &'a [Entry],
 }
 
-impl<'a> From<&'a Write> for Content<'a> {
-    fn from(write: &'a Write) -> Content<'a> {
-        Content {
+impl<'a> From<&'a Write> for WriteRequest<'a> {
+    fn from(write: &'a Write) -> WriteRequest<'a> {
+        WriteRequest {
             number: write.number,
             hard_state: write.hard_state,
             install: write.install.as_ref(),
@@ -76,7 +78,7 @@ pub struct Log<D: Disk> {
     encoder: Encoder,
     pub(crate) index: LogIndex,
     /// The segments in order; the last one is written to. Invariant: never empty.
-    pub(crate) marks: VecDeque<SegmentMark>,
+    pub(crate) summaries: VecDeque<SegmentSummary>,
     pub(crate) hard_state: HardState,
     /// The number of the last write that the log has completed. The write may not be synced yet.
     written: WriteNumber,
@@ -84,14 +86,14 @@ pub struct Log<D: Disk> {
     /// retried after the disk was full.
     installed: Option<EntryId>,
     /// Whether a snapshot install is incomplete: the snapshot has its final file name, but the disk had no space for the new log segment.
-    install_waits: bool,
+    install_pending: bool,
     /// Bytes written to the disk since the log was opened.
     pub(crate) written_bytes: u64,
     /// Whether a write or sync has failed. Once set, it stays set, because a later sync could succeed although data was lost.
     pub(crate) poisoned: bool,
     /// Whether anything was written since the log was opened.
     changed: bool,
-    notes: Vec<String>,
+    warnings: Vec<String>,
 }
 
 impl<D: Disk> Log<D> {
@@ -99,9 +101,9 @@ impl<D: Disk> Log<D> {
     /// returned state is durable.
     ///
     /// # Errors
-    /// - [`LogError::Corrupt`] if data is lost and the log cannot identify the lost entries. If `options.opens_damaged` is false, any damage to a
+    /// - [`LogError::Corrupt`] if data is lost and the log cannot identify the lost entries. If `options.allow_damage` is false, any damage to a
     ///   segment or to the newest snapshot causes this error.
-    /// - [`LogError::OtherCluster`], [`LogError::NewerFormat`] or [`LogError::LevelTooNew`] if the files belong to another cluster or need a newer
+    /// - [`LogError::ClusterMismatch`], [`LogError::NewerFormat`] or [`LogError::LevelTooNew`] if the files belong to another cluster or need a newer
     ///   binary. Nothing on the disk was changed.
     /// - [`LogError::Io`] if a disk operation fails.
     ///
@@ -112,8 +114,17 @@ impl<D: Disk> Log<D> {
         D: Clone,
     {
         let (opened, stored) = open(dir.disk(), &options)?;
-        let OpenedLog { file, segment_len, end, next_batch, first_batch, index, marks, hard_state, notes } =
-            opened;
+        let OpenedLog {
+            file,
+            segment_len,
+            end,
+            next_batch,
+            first_batch,
+            index,
+            summaries,
+            hard_state,
+            warnings,
+        } = opened;
         let encoder = Encoder::new(options.group, Seed::new(options.cluster, end.segment));
         let written = WriteNumber(0);
         let log = Log {
@@ -128,21 +139,21 @@ impl<D: Disk> Log<D> {
             next_file: NextFile::Missing,
             encoder,
             index,
-            marks,
+            summaries,
             hard_state,
             written,
             installed: None,
-            install_waits: false,
+            install_pending: false,
             written_bytes: 0,
             poisoned: false,
             changed: false,
-            notes,
+            warnings,
         };
         assert!(log.end.offset <= log.segment_len, "the log ends within its last segment");
         Ok((log, stored))
     }
 
-    /// Writes all items of `contents` to the log file, normally as one batch in one disk operation. They are durable only after [`Log::sync`].
+    /// Writes all items of `requests` to the log file, normally as one batch in one disk operation. They are durable only after [`Log::sync`].
     ///
     /// # Errors
     /// [`LogError::Full`] if the disk has no space for an item. The items before it are written; see [`Log::written`]. That item and all later items
@@ -155,19 +166,19 @@ impl<D: Disk> Log<D> {
     /// - If the entries are not consecutive, or leave a gap after the end of the log.
     /// - If an entry has a lower term than the entry before it.
     /// - If the batch does not fit into a segment of 1 GiB.
-    pub fn write(&mut self, contents: &[Content<'_>]) -> Result<(), LogError> {
+    pub fn write(&mut self, requests: &[WriteRequest<'_>]) -> Result<(), LogError> {
         self.check_healthy()?;
         let mut written = self.written;
-        for content in contents {
+        for content in requests {
             assert!(content.number > written, "the numbers of writes only ever rise");
             written = content.number;
         }
-        match self.write_parts(contents) {
+        match self.write_parts(requests) {
             // The disk has no space for all writes together, so retry them one by one. The first ones may still fit, for example
             // a vote, for which each segment reserves space.
-            Err(LogError::Full { .. }) if contents.len() > 1 => {
+            Err(LogError::Full { .. }) if requests.len() > 1 => {
                 let before = self.written;
-                let mut rest = contents.iter().filter(|content| content.number > before);
+                let mut rest = requests.iter().filter(|content| content.number > before);
                 rest.try_for_each(|content| self.write_parts(&[*content]))
             }
             written => written,
@@ -179,52 +190,52 @@ impl<D: Disk> Log<D> {
         self.written
     }
 
-    /// Performs the writes in `contents`, in order. If a write installs a snapshot, the earlier writes and the later writes go into separate batches.
-    fn write_parts(&mut self, contents: &[Content<'_>]) -> Result<(), LogError> {
-        let mut rest = contents;
+    /// Performs the writes in `requests`, in order. If a write installs a snapshot, the earlier writes and the later writes go into separate batches.
+    fn write_parts(&mut self, requests: &[WriteRequest<'_>]) -> Result<(), LogError> {
+        let mut rest = requests;
         while let Some(place) = rest.iter().position(|content| content.install.is_some()) {
-            self.write_contents(&rest[..place])?;
+            self.write_batch(&rest[..place])?;
             let content = rest[place];
             let meta = content.install.expect("the place of an install was looked for");
             let mut hard_state = content.hard_state;
             if self.installed != Some(meta.last) {
                 self.begin_changes()?;
                 let installed = self.install(meta, content.hard_state.unwrap_or(self.hard_state));
-                self.install_waits = matches!(installed, Err(LogError::Full { .. }));
-                self.poisoned = installed.is_err() && !self.install_waits;
+                self.install_pending = matches!(installed, Err(LogError::Full { .. }));
+                self.poisoned = installed.is_err() && !self.install_pending;
                 // If the snapshot replaced the whole log, `install` has already written the hard state into the header of the new segment. Do not
                 // write it again.
                 hard_state = hard_state.filter(|_| matches!(installed, Ok(true)));
                 installed?;
                 self.installed = Some(meta.last);
             }
-            self.write_contents(&[Content { install: None, hard_state, ..content }])?;
+            self.write_batch(&[WriteRequest { install: None, hard_state, ..content }])?;
             rest = &rest[place + 1..];
         }
-        self.write_contents(rest)
+        self.write_batch(rest)
     }
 
-    /// Writes the entries and the hard state of `contents` to the log. The caller handles snapshot installs.
-    fn write_contents(&mut self, contents: &[Content<'_>]) -> Result<(), LogError> {
-        let written = contents.last().map_or(self.written, |content| content.number);
-        if contents.iter().all(|content| content.hard_state.is_none() && !has_entries(content)) {
+    /// Writes the entries and the hard state of `requests` to the log. The caller handles snapshot installs.
+    fn write_batch(&mut self, requests: &[WriteRequest<'_>]) -> Result<(), LogError> {
+        let written = requests.last().map_or(self.written, |content| content.number);
+        if requests.iter().all(|content| content.hard_state.is_none() && !has_entries(content)) {
             self.written = written;
             return Ok(());
         }
         self.begin_changes()?;
-        self.encode(contents);
-        if !self.fits(contents) {
+        self.encode(requests);
+        if !self.fits(requests) {
             self.rotate()?;
-            self.encode(contents);
-            assert!(self.fits(contents), "a fresh segment has room for the batch that it was made for");
+            self.encode(requests);
+            assert!(self.fits(requests), "a fresh segment has room for the batch that it was made for");
         }
         let mut offsets = self.encoder.entry_offsets().iter();
-        for content in contents {
+        for content in requests {
             self.hard_state = content.hard_state.unwrap_or(self.hard_state);
             for entry in content.repaired {
                 let offset = *offsets.next().expect("the encoder notes one place for each entry");
-                let stands = self.index.repair(entry.id, Position { segment: self.end.segment, offset });
-                assert!(stands, "what is repaired stands in the log with exactly this id");
+                let is_present = self.index.repair(entry.id, Position { segment: self.end.segment, offset });
+                assert!(is_present, "what is repaired stands in the log with exactly this id");
             }
             for (place, entry) in content.entries.iter().enumerate() {
                 if place > 0 {
@@ -235,7 +246,7 @@ impl<D: Disk> Log<D> {
                 }
                 let offset = *offsets.next().expect("the encoder notes one place for each entry");
                 self.index.append(entry.id, Position { segment: self.end.segment, offset });
-                self.marks.back_mut().expect("there is always a last segment").note(entry.id.index);
+                self.summaries.back_mut().expect("there is always a last segment").note(entry.id.index);
             }
         }
         let bytes = self.encoder.bytes();
@@ -269,27 +280,27 @@ impl<D: Disk> Log<D> {
         Ok(Durable::attest(self.written))
     }
 
-    /// Tells the caller when to prepare a zeroed file for the next segment ([`Spare::prepare`]), and returns the size of that file. The log asks
+    /// Tells the caller when to prepare a zeroed file for the next segment ([`PreallocatedSegment::prepare`]), and returns the size of that file. The log asks
     /// once, when the current segment is half full, and only if batches are small. If no file is ready in time, the log allocates the file
     /// itself.
-    pub fn wants_spare(&mut self) -> Option<u64> {
+    pub fn preallocation_due(&mut self) -> Option<u64> {
         let batches = self.next_batch - self.first_batch;
         let is_due = self.end.offset >= self.segment_len / 2
             && self.end.offset / SMALL_BATCH_BYTES < batches
             && matches!(self.next_file, NextFile::Missing);
         is_due.then(|| {
-            self.next_file = NextFile::Asked;
+            self.next_file = NextFile::Requested;
             self.options.segment_bytes
         })
     }
 
-    /// Hands the prepared file for the next segment to the log. `spare` is `None` if the disk had no space for the file.
+    /// Hands the prepared file for the next segment to the log. `preallocated` is `None` if the disk had no space for the file.
     ///
     /// # Panics
     /// If the log has not asked for it.
-    pub fn take_spare(&mut self, spare: Option<Spare<D::File>>) {
-        assert!(matches!(self.next_file, NextFile::Asked), "one file is prepared at a time");
-        self.next_file = spare.map_or(NextFile::Refused, NextFile::Ready);
+    pub fn set_preallocated(&mut self, preallocated: Option<PreallocatedSegment<D::File>>) {
+        assert!(matches!(self.next_file, NextFile::Requested), "one file is prepared at a time");
+        self.next_file = preallocated.map_or(NextFile::NoSpace, NextFile::Ready);
     }
 
     /// Records durably where the log ends, at a clean shutdown. So the next start notices if the disk lost anything
@@ -299,27 +310,27 @@ impl<D: Disk> Log<D> {
     /// Those of [`Log::sync`].
     pub fn close(mut self) -> Result<(), LogError> {
         self.sync()?;
-        if self.install_waits {
+        if self.install_pending {
             // Do not write the file CLOSED while a snapshot install is incomplete. The next start completes the install, and the
             // recorded end of the log would then be wrong.
             return Ok(());
         }
         let LogOptions { cluster, group, .. } = self.options;
-        let closing = Closing {
+        let shutdown_record = ShutdownRecord {
             cluster,
             group,
-            first_segment: self.marks.front().expect("there is always a last segment").segment,
+            first_segment: self.summaries.front().expect("there is always a last segment").segment,
             end: self.end,
             next_batch: self.next_batch,
             last: self.index.last(),
             hard_state: self.hard_state,
         };
-        closing.write(self.dir.disk())
+        shutdown_record.write(self.dir.disk())
     }
 
     /// The non-fatal damage that was found when the log was opened, one line for each finding.
-    pub fn notes(&self) -> &[String] {
-        &self.notes
+    pub fn warnings(&self) -> &[String] {
+        &self.warnings
     }
 
     /// The entries whose ids are known and whose bytes are lost, in ascending order.
@@ -374,10 +385,10 @@ impl<D: Disk> Log<D> {
         if self.poisoned { Err(LogError::Poisoned) } else { Ok(()) }
     }
 
-    fn encode(&mut self, contents: &[Content<'_>]) {
+    fn encode(&mut self, requests: &[WriteRequest<'_>]) {
         let seed = Seed::new(self.options.cluster, self.end.segment);
         self.encoder.begin(seed, self.end.offset, self.durable, self.next_batch, self.hard_state);
-        for content in contents {
+        for content in requests {
             if let Some(hard_state) = content.hard_state {
                 self.encoder.hard_state(hard_state);
             }
@@ -394,9 +405,9 @@ impl<D: Disk> Log<D> {
     /// Whether the encoded batch fits into the segment. Entries leave space for hard state at the end of the segment,
     /// so that the node can still vote when the disk has no space for another segment. Every batch leaves space for
     /// the seal.
-    fn fits(&self, contents: &[Content<'_>]) -> bool {
+    fn fits(&self, requests: &[WriteRequest<'_>]) -> bool {
         let reserve =
-            if contents.iter().any(has_entries) { reserve_bytes(self.segment_len) } else { SECTOR as u64 };
+            if requests.iter().any(has_entries) { reserve_bytes(self.segment_len) } else { SECTOR as u64 };
         self.end.offset + self.encoder.bytes().len() as u64 + reserve <= self.segment_len
     }
 
@@ -430,7 +441,7 @@ impl<D: Disk> Log<D> {
         }
         // Counts two sectors: the header of the new segment, and the seal that ends the old segment.
         self.written_bytes += 2 * SECTOR as u64;
-        self.marks.push_back(SegmentMark {
+        self.summaries.push_back(SegmentSummary {
             segment: header.segment,
             previous: header.previous,
             lowest: None,
@@ -453,7 +464,7 @@ impl<D: Disk> Log<D> {
 }
 
 /// Whether a write holds entries, new or repaired.
-fn has_entries(content: &Content<'_>) -> bool {
+fn has_entries(content: &WriteRequest<'_>) -> bool {
     !content.entries.is_empty() || !content.repaired.is_empty()
 }
 

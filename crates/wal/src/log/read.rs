@@ -9,7 +9,7 @@ use quorate_raft::types::{ClusterId, EntryId, Index};
 
 use crate::disk::Disk;
 use crate::error::LogError;
-use crate::format::record::{self, FoundRecord, Head, Record, RecordKind, SECTOR, Seed};
+use crate::format::record::{self, Decoded, Record, RecordHeader, RecordKind, SECTOR, Seed};
 use crate::format::segment::segment_name;
 use crate::log::index::Extent;
 
@@ -32,26 +32,26 @@ impl ReadPlan {
     /// [`LogError::Compacted`] if the entries were compacted after this `ReadPlan` was created. [`LogError::Corrupt`] if the disk no longer holds the
     /// bytes that were written. [`LogError::Io`] if a disk operation fails.
     pub fn read<D: Disk>(&self, disk: &D) -> Result<Vec<Entry>, LogError> {
-        let mut taken = Taken { entries: Vec::new(), bytes: 0 };
-        let mut segment: Option<Segment<'_, D>> = None;
+        let mut collected = Collected { entries: Vec::new(), bytes: 0 };
+        let mut segment: Option<SegmentReader<'_, D>> = None;
         for extent in &self.extents {
             let here = match segment.take() {
                 Some(open) if open.number == extent.place.segment => open,
-                Some(_) | None => Segment::open(disk, self.cluster, extent.place.segment)?,
+                Some(_) | None => SegmentReader::open(disk, self.cluster, extent.place.segment)?,
             };
-            if !self.read_extent(segment.insert(here), extent, &mut taken)? {
+            if !self.read_extent(segment.insert(here), extent, &mut collected)? {
                 break;
             }
         }
-        Ok(taken.entries)
+        Ok(collected.entries)
     }
 
-    /// Reads one range of entries (`extent`) from `segment` into `taken`. Returns false if the size limit `self.max_bytes` is reached.
+    /// Reads one range of entries (`extent`) from `segment` into `collected`. Returns false if the size limit `self.max_bytes` is reached.
     fn read_extent<D: Disk>(
         &self,
-        segment: &mut Segment<'_, D>,
+        segment: &mut SegmentReader<'_, D>,
         extent: &Extent,
-        taken: &mut Taken,
+        collected: &mut Collected,
     ) -> Result<bool, LogError> {
         let last = extent.last.min(self.through);
         let (mut offset, mut expected) = (extent.place.offset, extent.first);
@@ -62,9 +62,9 @@ impl ReadPlan {
             };
             // A repair record is a new copy of a damaged entry, and always starts its own `Extent` (a range of entries in the file). A repair record
             // in the middle of the range being read therefore belongs to another range. Skip it.
-            let skips = found.head.kind.is_repair() && offset != extent.place.offset;
-            let entry = entry_of(&found.head, segment.chunk.slice(found.body.clone()));
-            let entry = entry.map_err(|what| segment.corrupt(offset, what))?;
+            let skips = found.header.kind.is_repair() && offset != extent.place.offset;
+            let entry = entry_of(&found.header, segment.chunk.slice(found.body.clone()));
+            let entry = entry.map_err(|reason| segment.corrupt(offset, reason))?;
             if let Some(entry) = entry.filter(|_| !skips) {
                 if entry.id.index != expected {
                     return Err(segment.corrupt(
@@ -73,7 +73,7 @@ impl ReadPlan {
                     ));
                 }
                 expected = expected.next();
-                if entry.id.index >= self.from && !taken.take(entry, self.max_bytes) {
+                if entry.id.index >= self.from && !collected.push(entry, self.max_bytes) {
                     return Ok(false);
                 }
             }
@@ -84,7 +84,7 @@ impl ReadPlan {
 }
 
 /// An open segment with the chunk that was read last.
-struct Segment<'a, D: Disk> {
+struct SegmentReader<'a, D: Disk> {
     disk: &'a D,
     number: u64,
     seed: Seed,
@@ -97,8 +97,8 @@ struct Segment<'a, D: Disk> {
     chunk_bytes: usize,
 }
 
-impl<'a, D: Disk> Segment<'a, D> {
-    fn open(disk: &'a D, cluster: ClusterId, number: u64) -> Result<Segment<'a, D>, LogError> {
+impl<'a, D: Disk> SegmentReader<'a, D> {
+    fn open(disk: &'a D, cluster: ClusterId, number: u64) -> Result<SegmentReader<'a, D>, LogError> {
         let failed = |error| LogError::io("cannot read", &segment_name(number), error);
         let file = match disk.open(&segment_name(number)) {
             Ok(file) => file,
@@ -109,7 +109,7 @@ impl<'a, D: Disk> Segment<'a, D> {
         };
         let len = disk.len(&file).map_err(failed)?;
         let seed = Seed::new(cluster, number);
-        Ok(Segment {
+        Ok(SegmentReader {
             disk,
             number,
             seed,
@@ -127,18 +127,18 @@ impl<'a, D: Disk> Segment<'a, D> {
         let mut needed = 0;
         loop {
             if let Some(at) = at.filter(|at| *at < self.chunk.len()) {
-                match record::look(&self.chunk, at, self.seed, self.chunk_at) {
-                    FoundRecord::Record(record) => return Ok(Some(record)),
-                    FoundRecord::Nothing if !offset.is_multiple_of(SECTOR as u64) => return Ok(None),
+                match record::decode(&self.chunk, at, self.seed, self.chunk_at) {
+                    Decoded::Record(record) => return Ok(Some(record)),
+                    Decoded::Nothing if !offset.is_multiple_of(SECTOR as u64) => return Ok(None),
                     // The buffer holds only a part of the record, so read more. That may take two reads: one for the length, one
                     // for the whole record.
-                    FoundRecord::CutOff(more) if more > needed && offset + more as u64 <= self.len => {
+                    Decoded::Incomplete(more) if more > needed && offset + more as u64 <= self.len => {
                         needed = more
                     }
-                    FoundRecord::CutOff(_) | FoundRecord::Nothing => {
+                    Decoded::Incomplete(_) | Decoded::Nothing => {
                         return Err(self.corrupt(offset, "an entry that was here is gone"));
                     }
-                    FoundRecord::Flawed(what) => return Err(self.corrupt(offset, what)),
+                    Decoded::Invalid(reason) => return Err(self.corrupt(offset, reason)),
                 }
             } else if at == Some(0) {
                 return Err(self.corrupt(offset, "an entry that was here is gone"));
@@ -158,19 +158,19 @@ impl<'a, D: Disk> Segment<'a, D> {
         Ok(())
     }
 
-    fn corrupt(&self, offset: u64, what: impl Into<String>) -> LogError {
-        LogError::corrupt(&segment_name(self.number), offset, what)
+    fn corrupt(&self, offset: u64, reason: impl Into<String>) -> LogError {
+        LogError::corrupt(&segment_name(self.number), offset, reason)
     }
 }
 
-struct Taken {
+struct Collected {
     entries: Vec<Entry>,
     bytes: usize,
 }
 
-impl Taken {
+impl Collected {
     /// Adds `entry` to the result of the read, or returns false if the result would exceed `max_bytes`. The first entry is always added.
-    fn take(&mut self, entry: Entry, max_bytes: usize) -> bool {
+    fn push(&mut self, entry: Entry, max_bytes: usize) -> bool {
         self.bytes += entry_bytes(&entry.payload);
         if self.bytes > max_bytes && !self.entries.is_empty() {
             return false;
@@ -181,8 +181,8 @@ impl Taken {
 }
 
 /// Decodes the entry in a record (an original or a repaired copy); `None` if the record holds no entry. The bytes of a command are not copied.
-pub(crate) fn entry_of(head: &Head, mut body: Bytes) -> Result<Option<Entry>, String> {
-    let payload = match head.kind {
+pub(crate) fn entry_of(header: &RecordHeader, mut body: Bytes) -> Result<Option<Entry>, String> {
+    let payload = match header.kind {
         RecordKind::Noop | RecordKind::RepairedNoop if body.is_empty() => Payload::Noop,
         RecordKind::Noop | RecordKind::RepairedNoop => return Err("a no-op with a body".to_owned()),
         RecordKind::Command | RecordKind::RepairedCommand => Payload::Command(body),
@@ -197,7 +197,7 @@ pub(crate) fn entry_of(head: &Head, mut body: Bytes) -> Result<Option<Entry>, St
         RecordKind::Start | RecordKind::HardState | RecordKind::Footer | RecordKind::Seal => return Ok(None),
     };
     let (id, timestamp_ms, uptime_ms) =
-        (EntryId::new(head.term, head.index), head.timestamp_ms, head.uptime_ms);
+        (EntryId::new(header.term, header.index), header.timestamp_ms, header.uptime_ms);
     Ok(Some(Entry { id, timestamp_ms, uptime_ms, payload }))
 }
 

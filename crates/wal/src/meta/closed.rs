@@ -8,7 +8,7 @@ use quorate_raft::entry::HardState;
 use quorate_raft::types::{ClusterId, EntryId, GroupId};
 
 use crate::disk::Disk;
-use crate::error::{LogError, Note};
+use crate::error::{LogError, Warning};
 use crate::format::batch::take_hard_state;
 use crate::format::segment::{Position, SEGMENT_DIR, segment_name};
 use crate::format::small_file;
@@ -16,7 +16,7 @@ use crate::meta::identity;
 
 /// The durable state of the log when the node was stopped.
 #[derive(Copy, Clone, PartialEq, Eq, Debug)]
-pub(crate) struct Closing {
+pub(crate) struct ShutdownRecord {
     pub(crate) cluster: ClusterId,
     pub(crate) group: GroupId,
     /// The first segment of the log.
@@ -30,7 +30,7 @@ pub(crate) struct Closing {
     pub(crate) hard_state: HardState,
 }
 
-impl Closing {
+impl ShutdownRecord {
     /// Writes both copies of the file CLOSED durably, including the list of known peers. The log must be synced before.
     pub(crate) fn write<D: Disk>(&self, disk: &D) -> Result<(), LogError> {
         let mut body = self.cluster.0.to_vec();
@@ -42,8 +42,8 @@ impl Closing {
             self.next_batch,
             self.last.term.0,
             self.last.index.0,
-            self.hard_state.numbers()[0],
-            self.hard_state.numbers()[1],
+            self.hard_state.to_words()[0],
+            self.hard_state.to_words()[1],
         ] {
             body.put_u64_le(number);
         }
@@ -60,26 +60,27 @@ impl Closing {
     /// # Errors
     /// If the two copies contradict each other, or if the file PEERS lacks a peer that was known when the node was
     /// stopped.
-    pub(crate) fn read<D: Disk>(disk: &D) -> Result<Option<(Closing, Option<Note>)>, LogError> {
+    pub(crate) fn read<D: Disk>(disk: &D) -> Result<Option<(ShutdownRecord, Option<Warning>)>, LogError> {
         let [one, other] = NAMES.map(|name| (name, small_file::read(disk, name, CLOSED_MAGIC)));
-        let mut flaw = None;
+        let mut warning = None;
         let (name, body) = match (one, other) {
             ((_, Ok(None)), (_, Ok(None))) => return Ok(None),
-            ((name, Ok(Some(body))), (twin, Ok(Some(same)))) => {
+            ((name, Ok(Some(body))), (other_name, Ok(Some(same)))) => {
                 if body != same {
-                    let what = format!("the file contradicts {twin} about the end of the log");
-                    return Err(LogError::corrupt(name, 0, what));
+                    let reason = format!("the file contradicts {other_name} about the end of the log");
+                    return Err(LogError::corrupt(name, 0, reason));
                 }
                 (name, body)
             }
-            ((name, Ok(Some(body))), (twin, Ok(None))) | ((twin, Ok(None)), (name, Ok(Some(body)))) => {
-                let what = format!("the file is missing, but its copy {name} is there");
-                flaw = Some(Note { file: twin.to_owned(), offset: 0, what });
+            ((name, Ok(Some(body))), (other_name, Ok(None)))
+            | ((other_name, Ok(None)), (name, Ok(Some(body)))) => {
+                let reason = format!("the file is missing, but its copy {name} is there");
+                warning = Some(Warning { file: other_name.to_owned(), offset: 0, reason });
                 (name, body)
             }
-            ((name, Ok(Some(body))), (_, Err(LogError::Corrupt { file, offset, what })))
-            | ((_, Err(LogError::Corrupt { file, offset, what })), (name, Ok(Some(body)))) => {
-                flaw = Some(Note { file, offset, what });
+            ((name, Ok(Some(body))), (_, Err(LogError::Corrupt { file, offset, reason })))
+            | ((_, Err(LogError::Corrupt { file, offset, reason })), (name, Ok(Some(body)))) => {
+                warning = Some(Warning { file, offset, reason });
                 (name, body)
             }
             ((_, Err(error)), _) | (_, (_, Err(error))) => return Err(error),
@@ -90,7 +91,7 @@ impl Closing {
         }
         let mut cluster = ClusterId([0; 16]);
         fields.copy_to_slice(&mut cluster.0);
-        let closing = Closing {
+        let shutdown_record = ShutdownRecord {
             cluster,
             group: GroupId(fields.get_u32_le()),
             first_segment: fields.get_u64_le(),
@@ -100,33 +101,33 @@ impl Closing {
             hard_state: take_hard_state(&mut fields)
                 .ok_or_else(|| LogError::corrupt(name, 0, "a term or a vote is out of range"))?,
         };
-        identity::refuse_fewer_peers(disk, fields)?;
-        Ok(Some((closing, flaw)))
+        identity::check_peers_not_stale(disk, fields)?;
+        Ok(Some((shutdown_record, warning)))
     }
 
     /// Checks that `found`, the state of the log after recovery, equals the state that was recorded at the clean shutdown (case D19).
-    pub(crate) fn check(&self, found: &Closing) -> Result<(), LogError> {
+    pub(crate) fn check(&self, found: &ShutdownRecord) -> Result<(), LogError> {
         if self == found {
             return Ok(());
         }
-        let words = |closing: &Closing| {
+        let words = |shutdown_record: &ShutdownRecord| {
             format!(
                 "from {} to {} byte {}, batch {}, entry {}, {}, vote {}",
-                segment_name(closing.first_segment),
-                segment_name(closing.end.segment),
-                closing.end.offset,
-                closing.next_batch.saturating_sub(1),
-                closing.last,
-                closing.hard_state.term,
-                closing.hard_state.vote.map_or_else(|| "none".to_owned(), |node| node.to_string())
+                segment_name(shutdown_record.first_segment),
+                segment_name(shutdown_record.end.segment),
+                shutdown_record.end.offset,
+                shutdown_record.next_batch.saturating_sub(1),
+                shutdown_record.last,
+                shutdown_record.hard_state.term,
+                shutdown_record.hard_state.vote.map_or_else(|| "none".to_owned(), |node| node.to_string())
             )
         };
-        let what = format!(
+        let reason = format!(
             "the log reaches {}, but when the node was stopped it reached {}: a file was replaced by another one",
             words(found),
             words(self)
         );
-        Err(LogError::corrupt(&segment_name(found.end.segment), found.end.offset, what))
+        Err(LogError::corrupt(&segment_name(found.end.segment), found.end.offset, reason))
     }
 }
 

@@ -18,12 +18,12 @@ use crate::format::segment::SEGMENT_DIR;
 use crate::format::small_file;
 use crate::meta::data_dir::DataDir;
 use crate::meta::manifest::MANIFEST_FILE;
-use crate::meta::tombstone::GivenUp;
+use crate::meta::tombstone::Tombstone;
 use crate::recovery::open::LogOptions;
 
 /// The expected owner of a data directory.
 #[derive(Copy, Clone, PartialEq, Eq, Debug)]
-pub struct Wanted {
+pub struct Owner {
     /// The cluster to which the data directory must belong.
     pub cluster: ClusterId,
     /// The node to which the data directory must belong.
@@ -34,10 +34,10 @@ pub struct Wanted {
 #[derive(Debug)]
 pub struct Identity<D: Disk> {
     disk: D,
-    wanted: Wanted,
+    expected: Owner,
     record: ClusterRecord,
     incarnation: u128,
-    met: Met,
+    peers_file: PeersFile,
     /// New incarnations that this process has found at the addresses of known peers.
     returned: BTreeMap<NodeId, u128>,
 }
@@ -88,7 +88,7 @@ impl NodeRecord {
     ) -> Result<NodeRecord, LogError> {
         let found = NodeRecord::read(dir.disk())?;
         if found.as_ref().is_none_or(|found| found.cluster.is_none()) {
-            refuse_without_node(dir.disk())?;
+            check_directory_is_new(dir.disk())?;
         }
         if let Some(found) = found.filter(|found| found.cluster.is_some() || found.node == node) {
             // The previous process may have died between the rename and the sync of the directory; `DataDir::open` has synced it since.
@@ -108,12 +108,12 @@ impl NodeRecord {
     /// If the node has a cluster already.
     pub fn bootstrap<D: Disk>(&self, dir: &DataDir<D>, cluster: &ClusterRecord) -> Result<(), LogError> {
         assert!(self.cluster.is_none(), "a directory belongs to one cluster for ever");
-        name_store(dir.disk(), self.node, cluster, self.incarnation)
+        write_identity(dir.disk(), self.node, cluster, self.incarnation)
     }
 
     fn write<D: Disk>(&self, disk: &D) -> Result<(), LogError> {
         let cluster = self.cluster.as_ref().map_or(ClusterId::NIL, |cluster| cluster.id);
-        let mut body = owner(Wanted { cluster, node: self.node });
+        let mut body = encode_owner(Owner { cluster, node: self.node });
         body.put_u128_le(self.incarnation);
         for (node, incarnation) in self.cluster.iter().flat_map(|cluster| &cluster.founders) {
             body.put_u64_le(node.get());
@@ -125,18 +125,18 @@ impl NodeRecord {
 
 /// What a peer says about itself in a handshake.
 #[derive(Copy, Clone, PartialEq, Eq, Debug)]
-pub struct PeerClaim {
+pub struct PeerIdentity {
     /// The incarnation of the peer's data directory.
     pub incarnation: u128,
     /// The peer's current start.
     pub start: StartId,
     /// Whether the peer neither votes nor counts, because it has lost data.
-    pub behind: bool,
+    pub rolled_back: bool,
 }
 
 /// The content of the file `PEERS`: the id of this node's current run, and the identities of its known peers.
 #[derive(Clone, PartialEq, Eq, Debug)]
-struct Met {
+struct PeersFile {
     /// The id of this node's current start (one run of the process): a number and a random value.
     start: StartId,
     /// Whether a peer may have seen this node's current start number. A restart increases the number only if this flag is set.
@@ -155,19 +155,19 @@ impl<D: Disk + Clone> Identity<D> {
     /// whether it was created. The number of this start is durable before any peer sees it.
     ///
     /// # Errors
-    /// [`LogError::OtherCluster`] and [`LogError::OtherNode`] if the directory has another owner; [`LogError::GivenUp`]; [`LogError::Diverged`];
+    /// [`LogError::ClusterMismatch`] and [`LogError::NodeMismatch`] if the directory has another owner; [`LogError::Tombstoned`]; [`LogError::Diverged`];
     /// [`LogError::Corrupt`] if one of the two files is damaged.
     pub fn open_or_create(
         dir: &DataDir<D>,
-        wanted: Wanted,
+        expected: Owner,
         fresh: u128,
     ) -> Result<(Identity<D>, bool), LogError> {
         let disk = dir.disk().clone();
         let (record, incarnation, created) = match NodeRecord::read(&disk)? {
             Some(NodeRecord { node, incarnation, cluster: Some(record) }) => {
-                check_owner(NODE_FILE, Wanted { cluster: record.id, node }, wanted)?;
-                if let Some(GivenUp { cluster, .. }) = GivenUp::read(&disk)? {
-                    return Err(LogError::GivenUp { by: cluster });
+                check_owner(NODE_FILE, Owner { cluster: record.id, node }, expected)?;
+                if let Some(Tombstone { cluster, .. }) = Tombstone::read(&disk)? {
+                    return Err(LogError::Tombstoned { by: cluster });
                 }
                 if small_file::read(&disk, DIVERGED_FILE, DIVERGED_MAGIC)?.is_some() {
                     return Err(LogError::Diverged);
@@ -175,23 +175,24 @@ impl<D: Disk + Clone> Identity<D> {
                 (record, incarnation, false)
             }
             Some(_) | None => {
-                refuse_without_node(&disk)?;
-                let record = ClusterRecord::joined(wanted.cluster);
-                name_store(&disk, wanted.node, &record, fresh)?;
+                check_directory_is_new(&disk)?;
+                let record = ClusterRecord::joined(expected.cluster);
+                write_identity(&disk, expected.node, &record, fresh)?;
                 (record, fresh, true)
             }
         };
-        let met = match small_file::read(&disk, PEERS_FILE, PEERS_MAGIC)? {
-            Some(body) => read_met(&body, wanted)?,
+        let peers_file = match small_file::read(&disk, PEERS_FILE, PEERS_MAGIC)? {
+            Some(body) => decode_peers_file(&body, expected)?,
             None => {
-                let what = "the file is missing: the known incarnations of the peers are lost";
-                return Err(LogError::corrupt(PEERS_FILE, 0, what));
+                let reason = "the file is missing: the known incarnations of the peers are lost";
+                return Err(LogError::corrupt(PEERS_FILE, 0, reason));
             }
         };
         assert!(!created || incarnation == fresh, "a new store has the incarnation that it was given");
-        let mut identity = Identity { disk, wanted, record, incarnation, met, returned: BTreeMap::new() };
-        if identity.met.shown {
-            match identity.start_above(identity.met.start.number, value_of(fresh)) {
+        let mut identity =
+            Identity { disk, expected, record, incarnation, peers_file, returned: BTreeMap::new() };
+        if identity.peers_file.shown {
+            match identity.raise_start_above(identity.peers_file.start.number, value_of(fresh)) {
                 // If the disk is too full to store a new `StartId`, the node reuses the previous one. Peers accept an unchanged `StartId`.
                 Ok(()) | Err(LogError::Full { .. }) => {}
                 Err(error) => return Err(error),
@@ -208,9 +209,9 @@ impl<D: Disk + Clone> Identity<D> {
     /// The default options for this node's log. Only a founder's log begins with the initial members. Any other node may have had a log before,
     /// so it starts as behind.
     pub fn log_options(&self) -> LogOptions {
-        let is_founder = self.record.is_founder(self.wanted.node, self.incarnation);
-        let bootstrap = is_founder.then(|| Membership::of_voters(self.record.founders.keys().copied()));
-        LogOptions { behind: !is_founder, ..LogOptions::new(self.record.id, bootstrap) }
+        let is_founder = self.record.is_founder(self.expected.node, self.incarnation);
+        let bootstrap = is_founder.then(|| Membership::from_voters(self.record.founders.keys().copied()));
+        LogOptions { rolled_back: !is_founder, ..LogOptions::new(self.record.id, bootstrap) }
     }
 
     /// Durably marks the directory as holding a state that differs from the quorum's. No node starts on it any more.
@@ -223,7 +224,7 @@ impl<D: Disk + Clone> Identity<D> {
 
     /// The id of this node's current start (one run of the process). The node sends it to its peers in the handshake.
     pub fn start(&self) -> StartId {
-        self.met.start
+        self.peers_file.start
     }
 
     /// Durably raises this node's start number above `known`, with `value` as the random part of the new `StartId`. Changes
@@ -231,8 +232,8 @@ impl<D: Disk + Clone> Identity<D> {
     ///
     /// # Errors
     /// [`LogError::Corrupt`] if `known` is the highest possible number. [`LogError::Full`], [`LogError::Io`].
-    pub fn start_above(&mut self, known: u64, value: u64) -> Result<(), LogError> {
-        if known < self.met.start.number {
+    pub fn raise_start_above(&mut self, known: u64, value: u64) -> Result<(), LogError> {
+        if known < self.peers_file.start.number {
             return Ok(());
         }
         let number = known.saturating_add(1);
@@ -244,14 +245,14 @@ impl<D: Disk + Clone> Identity<D> {
             ));
         }
         let start = StartId::new(self.incarnation, number, value);
-        let met = Met { start, shown: false, ..self.met.clone() };
-        self.replace(met)
+        let peers_file = PeersFile { start, shown: false, ..self.peers_file.clone() };
+        self.replace(peers_file)
     }
 
-    fn replace(&mut self, met: Met) -> Result<(), LogError> {
-        let body = met.body(self.wanted);
+    fn replace(&mut self, peers_file: PeersFile) -> Result<(), LogError> {
+        let body = peers_file.body(self.expected);
         small_file::replace(&self.disk, PEERS_FILE, PEERS_MAGIC, &body)?;
-        self.met = met;
+        self.peers_file = peers_file;
         Ok(())
     }
 
@@ -262,7 +263,7 @@ impl<D: Disk + Clone> Identity<D> {
 
     /// The known incarnation of a peer.
     pub fn known_incarnation(&self, node: NodeId) -> Option<u128> {
-        self.met.peers.get(&node).map(|(incarnation, _)| *incarnation)
+        self.peers_file.peers.get(&node).map(|(incarnation, _)| *incarnation)
     }
 
     /// Decides whether to accept a peer, which may have come back with a new data directory. `dialed` is true if this node opened the connection.
@@ -272,33 +273,34 @@ impl<D: Disk + Clone> Identity<D> {
     ///
     /// # Errors
     /// [`LogError::RetiredIncarnation`] if a later incarnation has replaced this one. Otherwise as [`Identity::remember`].
-    pub fn admit(&mut self, node: NodeId, claim: PeerClaim, dialed: bool) -> Result<(), LogError> {
-        let PeerClaim { incarnation, start, behind } = claim;
-        let Some(known) = self.met.peers.get(&node).copied().filter(|known| known.0 != incarnation) else {
+    pub fn admit(&mut self, node: NodeId, claim: PeerIdentity, dialed: bool) -> Result<(), LogError> {
+        let PeerIdentity { incarnation, start, rolled_back } = claim;
+        let Some(known) = self.peers_file.peers.get(&node).copied().filter(|known| known.0 != incarnation)
+        else {
             return self.remember(node, incarnation, start);
         };
-        if self.met.retired.iter().any(|(peer, retired)| (*peer, retired.0) == (node, incarnation)) {
+        if self.peers_file.retired.iter().any(|(peer, retired)| (*peer, retired.0) == (node, incarnation)) {
             return Err(LogError::RetiredIncarnation { node });
         }
         if dialed {
             self.returned.insert(node, incarnation);
         } else if self.returned.get(&node) != Some(&incarnation) {
-            return Err(LogError::OtherIncarnation { node, known: known.0, shown: incarnation });
+            return Err(LogError::IncarnationMismatch { node, known: known.0, presented: incarnation });
         }
-        if behind {
+        if rolled_back {
             return self.remember(node, known.0, known.1);
         }
-        let mut met = Met { shown: true, ..self.met.clone() };
-        met.peers.insert(node, (incarnation, start));
-        met.retired.push((node, known));
-        met.retired.drain(..met.retired.len().saturating_sub(MAX_RETIRED_LEN));
-        self.update(met)
+        let mut peers_file = PeersFile { shown: true, ..self.peers_file.clone() };
+        peers_file.peers.insert(node, (incarnation, start));
+        peers_file.retired.push((node, known));
+        peers_file.retired.drain(..peers_file.retired.len().saturating_sub(MAX_RETIRED_LEN));
+        self.update(peers_file)
     }
 
     /// Stores news about a known peer. A full disk is no reason to refuse the peer, so then the news is kept only in memory.
-    fn update(&mut self, met: Met) -> Result<(), LogError> {
-        match self.replace(met.clone()) {
-            Err(LogError::Full { .. }) => self.met = met,
+    fn update(&mut self, peers_file: PeersFile) -> Result<(), LogError> {
+        match self.replace(peers_file.clone()) {
+            Err(LogError::Full { .. }) => self.peers_file = peers_file,
             replaced => replaced?,
         }
         Ok(())
@@ -308,40 +310,40 @@ impl<D: Disk + Clone> Identity<D> {
     /// this node's `StartId`. Writes the file PEERS only if something is new.
     ///
     /// # Errors
-    /// [`LogError::OtherIncarnation`] if the peer is known with another incarnation, and [`LogError::OlderStart`] if
+    /// [`LogError::IncarnationMismatch`] if the peer is known with another incarnation, and [`LogError::StaleStart`] if
     /// a newer start is known: nothing changes. [`LogError::TooManyPeers`] if [`MAX_PEERS_LEN`] are known.
     /// [`LogError::Full`], [`LogError::Io`].
     pub fn remember(&mut self, node: NodeId, incarnation: u128, start: StartId) -> Result<(), LogError> {
-        let known = self.met.peers.get(&node).copied();
+        let known = self.peers_file.peers.get(&node).copied();
         match known {
             Some((known, _)) if known != incarnation => {
-                return Err(LogError::OtherIncarnation { node, known, shown: incarnation });
+                return Err(LogError::IncarnationMismatch { node, known, presented: incarnation });
             }
             Some((_, known)) if !start.follows(known) => {
-                return Err(LogError::OlderStart { node, known, shown: start });
+                return Err(LogError::StaleStart { node, known, presented: start });
             }
-            Some((_, known)) if known == start && self.met.shown => return Ok(()),
-            None if self.met.peers.len() >= MAX_PEERS_LEN => {
+            Some((_, known)) if known == start && self.peers_file.shown => return Ok(()),
+            None if self.peers_file.peers.len() >= MAX_PEERS_LEN => {
                 return Err(LogError::TooManyPeers { max: MAX_PEERS_LEN });
             }
             Some(_) | None => {}
         }
-        let mut met = Met { shown: true, ..self.met.clone() };
-        met.peers.insert(node, (incarnation, start));
+        let mut peers_file = PeersFile { shown: true, ..self.peers_file.clone() };
+        peers_file.peers.insert(node, (incarnation, start));
         if known.is_some() {
-            self.update(met)?
+            self.update(peers_file)?
         } else {
-            self.replace(met)?
+            self.replace(peers_file)?
         }
         assert!(self.known_incarnation(node) == Some(incarnation), "what was remembered is known");
         Ok(())
     }
 }
 
-impl Met {
+impl PeersFile {
     /// Encodes the body of the file PEERS.
-    fn body(&self, wanted: Wanted) -> Vec<u8> {
-        let mut body = owner(wanted);
+    fn body(&self, expected: Owner) -> Vec<u8> {
+        let mut body = encode_owner(expected);
         body.put_u64_le(self.start.number);
         body.put_u64_le(self.start.value);
         body.put_u8(u8::from(self.shown));
@@ -365,15 +367,20 @@ fn value_of(fresh: u128) -> u64 {
 
 /// Durably records the node and the cluster to which a new data directory belongs. Writes the file `PEERS` (with no peers yet) before the file `NODE`,
 /// so a crash cannot leave `NODE` without `PEERS`.
-pub(crate) fn name_store<D: Disk>(
+pub(crate) fn write_identity<D: Disk>(
     disk: &D,
     node: NodeId,
     cluster: &ClusterRecord,
     incarnation: u128,
 ) -> Result<(), LogError> {
     let start = StartId::new(incarnation, 1, value_of(incarnation));
-    let met = Met { start, shown: false, peers: BTreeMap::new(), retired: Vec::new() };
-    small_file::replace(disk, PEERS_FILE, PEERS_MAGIC, &met.body(Wanted { cluster: cluster.id, node }))?;
+    let peers_file = PeersFile { start, shown: false, peers: BTreeMap::new(), retired: Vec::new() };
+    small_file::replace(
+        disk,
+        PEERS_FILE,
+        PEERS_MAGIC,
+        &peers_file.body(Owner { cluster: cluster.id, node }),
+    )?;
     NodeRecord { node, incarnation, cluster: Some(cluster.clone()) }.write(disk)
 }
 
@@ -381,91 +388,92 @@ pub(crate) fn name_store<D: Disk>(
 ///
 /// # Errors
 /// If the file is damaged or cannot be read.
-pub fn owner_of<D: Disk + Clone>(disk: &D) -> Result<Option<Wanted>, LogError> {
+pub fn owner_of<D: Disk + Clone>(disk: &D) -> Result<Option<Owner>, LogError> {
     let found = NodeRecord::read(disk)?;
-    Ok(found.and_then(|found| Some(Wanted { cluster: found.cluster?.id, node: found.node })))
+    Ok(found.and_then(|found| Some(Owner { cluster: found.cluster?.id, node: found.node })))
 }
 
 /// Refuses a directory that has a log or known peers but no file NODE. NODE is written before both, so the identity was
 /// lost. The peers would refuse this node if it created a new identity.
-fn refuse_without_node<D: Disk>(disk: &D) -> Result<(), LogError> {
+fn check_directory_is_new<D: Disk>(disk: &D) -> Result<(), LogError> {
     let names = disk.list("").map_err(|error| LogError::io("cannot list", "the data directory", error))?;
     let segments = disk.list(SEGMENT_DIR).map_err(|error| LogError::io("cannot list", SEGMENT_DIR, error))?;
-    let met = has_met_peers(disk)?;
-    let left = names.into_iter().find(|name| name == MANIFEST_FILE || (met && name == PEERS_FILE));
+    let peers_file = has_known_peers(disk)?;
+    let left = names.into_iter().find(|name| name == MANIFEST_FILE || (peers_file && name == PEERS_FILE));
     let left = left.or_else(|| segments.into_iter().next().map(|name| format!("{SEGMENT_DIR}/{name}")));
     let Some(left) = left else { return Ok(()) };
-    let what = format!(
+    let reason = format!(
         "the file is missing, but a log is here ({left}): restore the file, or empty the directory so that the node gets its data from the others"
     );
-    Err(LogError::corrupt(NODE_FILE, 0, what))
+    Err(LogError::corrupt(NODE_FILE, 0, reason))
 }
 
 /// Whether this node has known peers. A node connects to peers only after its log was opened. So a directory with peers
 /// and without a log belongs to a node that has lost its votes and entries, not to a new node.
-pub(crate) fn has_met_peers<D: Disk>(disk: &D) -> Result<bool, LogError> {
+pub(crate) fn has_known_peers<D: Disk>(disk: &D) -> Result<bool, LogError> {
     Ok(peers_body(disk)?.is_some_and(|peers| !peers.is_empty()))
 }
 
 /// Reads the encoded list of peers from the file `PEERS`; `None` if there is no such file. Does not check the cluster id and the node id in the file.
 pub(crate) fn peers_body<D: Disk>(disk: &D) -> Result<Option<Vec<u8>>, LogError> {
     let Some(mut body) = small_file::read(disk, PEERS_FILE, PEERS_MAGIC)? else { return Ok(None) };
-    if body.len() < MET_HEAD_LEN {
+    if body.len() < PEERS_HEADER_LEN {
         return Err(LogError::corrupt(PEERS_FILE, 0, "the file is too short"));
     }
-    Ok(Some(body.split_off(MET_HEAD_LEN)))
+    Ok(Some(body.split_off(PEERS_HEADER_LEN)))
 }
 
 /// Fails if the file PEERS is an older copy: if it lacks a peer of `known`, or has a different incarnation or an older
 /// start for that peer.
-pub(crate) fn refuse_fewer_peers<D: Disk>(disk: &D, known: &[u8]) -> Result<(), LogError> {
+pub(crate) fn check_peers_not_stale<D: Disk>(disk: &D, known: &[u8]) -> Result<(), LogError> {
     let found = peers_body(disk)?.unwrap_or_default();
-    let store = |peer: &[u8]| peer.get(..STORE_LEN).map(<[u8]>::to_vec);
-    let starts =
-        |peer: &[u8]| peer.get(STORE_LEN..).filter(|rest| rest.len() >= 8).map(|mut rest| rest.get_u64_le());
+    let store = |peer: &[u8]| peer.get(..PEER_ID_LEN).map(<[u8]>::to_vec);
+    let starts = |peer: &[u8]| {
+        peer.get(PEER_ID_LEN..).filter(|rest| rest.len() >= 8).map(|mut rest| rest.get_u64_le())
+    };
     let is_known = |peer: &[u8]| {
         found.chunks(PEER_LEN).any(|other| store(other) == store(peer) && starts(other) >= starts(peer))
     };
     let missing = known.chunks(PEER_LEN).find(|peer| !is_known(peer));
     if missing.is_some() {
-        let what = "the file lacks peers that were known when the node was stopped: it is an older copy";
-        return Err(LogError::corrupt(PEERS_FILE, 0, what));
+        let reason = "the file lacks peers that were known when the node was stopped: it is an older copy";
+        return Err(LogError::corrupt(PEERS_FILE, 0, reason));
     }
     Ok(())
 }
 
 /// Encodes the owner of the data directory: cluster id and node id. The bodies of the files NODE and PEERS begin with these bytes.
-fn owner(wanted: Wanted) -> Vec<u8> {
-    let mut body = wanted.cluster.0.to_vec();
-    body.put_u64_le(wanted.node.get());
+fn encode_owner(expected: Owner) -> Vec<u8> {
+    let mut body = expected.cluster.0.to_vec();
+    body.put_u64_le(expected.node.get());
     body
 }
 
-/// Fails if `file` names another owner than `wanted`.
-fn check_owner(file: &str, found: Wanted, wanted: Wanted) -> Result<(), LogError> {
-    if found.cluster != wanted.cluster {
-        return Err(LogError::OtherCluster {
+/// Fails if `file` names another owner than `expected`.
+fn check_owner(file: &str, found: Owner, expected: Owner) -> Result<(), LogError> {
+    if found.cluster != expected.cluster {
+        return Err(LogError::ClusterMismatch {
             file: file.to_owned(),
             found: found.cluster,
-            wanted: wanted.cluster,
+            expected: expected.cluster,
         });
     }
-    if found.node != wanted.node {
-        return Err(LogError::OtherNode { found: found.node, wanted: wanted.node });
+    if found.node != expected.node {
+        return Err(LogError::NodeMismatch { found: found.node, expected: expected.node });
     }
     Ok(())
 }
 
-fn read_met(mut body: &[u8], wanted: Wanted) -> Result<Met, LogError> {
-    let unsound = || LogError::corrupt(PEERS_FILE, 0, "a number in the file is out of range");
-    if body.len() < MET_HEAD_LEN {
+fn decode_peers_file(mut body: &[u8], expected: Owner) -> Result<PeersFile, LogError> {
+    let out_of_range = || LogError::corrupt(PEERS_FILE, 0, "a number in the file is out of range");
+    if body.len() < PEERS_HEADER_LEN {
         return Err(LogError::corrupt(PEERS_FILE, 0, "the file is too short"));
     }
     let mut cluster = ClusterId::NIL;
     body.copy_to_slice(&mut cluster.0);
-    let node = NodeId::checked(body.get_u64_le()).ok_or_else(unsound)?;
-    check_owner(PEERS_FILE, Wanted { cluster, node }, wanted)?;
-    let start = take_start(&mut body).ok_or_else(unsound)?;
+    let node = NodeId::checked(body.get_u64_le()).ok_or_else(out_of_range)?;
+    check_owner(PEERS_FILE, Owner { cluster, node }, expected)?;
+    let start = take_start(&mut body).ok_or_else(out_of_range)?;
     let shown = body.get_u8() != 0;
     let (mut peers, mut retired) = (BTreeMap::new(), Vec::new());
     for mut peer in body.chunks(PEER_LEN) {
@@ -476,12 +484,12 @@ fn read_met(mut body: &[u8], wanted: Wanted) -> Result<Met, LogError> {
                 "the file has the wrong length for a list of peers",
             ));
         }
-        let node = NodeId::checked(peer.get_u64_le()).ok_or_else(unsound)?;
+        let node = NodeId::checked(peer.get_u64_le()).ok_or_else(out_of_range)?;
         let incarnation = peer.get_u128_le();
-        let earlier = peers.insert(node, (incarnation, take_start(&mut peer).ok_or_else(unsound)?));
+        let earlier = peers.insert(node, (incarnation, take_start(&mut peer).ok_or_else(out_of_range)?));
         retired.extend(earlier.map(|earlier| (node, earlier)));
     }
-    Ok(Met { start, shown, peers, retired })
+    Ok(PeersFile { start, shown, peers, retired })
 }
 
 /// Decodes a `StartId`; `None` if its number is too high. The caller must ensure that `body` has at least 16 bytes.
@@ -502,7 +510,7 @@ pub(crate) const PEERS_FILE: &str = "PEERS";
 const PEERS_MAGIC: [u8; 8] = *b"QRTEPEE\n";
 const OWNER_LEN: usize = 24;
 /// The length of the fields before the first peer in the file PEERS: cluster id, node id, this node's `StartId`, and the flag `shown`.
-const MET_HEAD_LEN: usize = OWNER_LEN + 16 + 1;
+const PEERS_HEADER_LEN: usize = OWNER_LEN + 16 + 1;
 /// The length of a peer's id and incarnation.
-const STORE_LEN: usize = 24;
-pub(crate) const PEER_LEN: usize = STORE_LEN + 16;
+const PEER_ID_LEN: usize = 24;
+pub(crate) const PEER_LEN: usize = PEER_ID_LEN + 16;

@@ -29,7 +29,7 @@ impl Manifest {
         let Some(manifest) = Manifest::read_any(disk)? else { return Ok(None) };
         if manifest.cluster != cluster {
             let file = MANIFEST_FILE.to_owned();
-            return Err(LogError::OtherCluster { file, found: manifest.cluster, wanted: cluster });
+            return Err(LogError::ClusterMismatch { file, found: manifest.cluster, expected: cluster });
         }
         if manifest.group != group {
             return Err(LogError::corrupt(MANIFEST_FILE, 0, "the log belongs to another group"));

@@ -1,4 +1,4 @@
-//! The file GIVEN-UP: the cluster of this directory lost its quorum, and a new cluster was made from the remaining
+//! The file TOMBSTONE: the cluster of this directory lost its quorum, and a new cluster was made from the remaining
 //! directories. No node starts on this directory any more, because its vote could revive the old cluster beside the new one.
 
 use bytes::{Buf, BufMut};
@@ -8,9 +8,9 @@ use crate::disk::Disk;
 use crate::error::LogError;
 use crate::format::small_file;
 
-/// The content of the file GIVEN-UP: the new cluster that replaces the cluster of this data directory.
+/// The content of the file TOMBSTONE: the new cluster that replaces the cluster of this data directory.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub struct GivenUp {
+pub struct Tombstone {
     /// The id of the cluster that replaces the old cluster after the loss of its quorum.
     pub cluster: ClusterId,
     /// The first node of the new cluster: the node with the most up-to-date intact log.
@@ -19,14 +19,14 @@ pub struct GivenUp {
     pub token: String,
 }
 
-impl GivenUp {
-    /// Reads the file `GIVEN-UP`, which names the new cluster that replaced the old one after a loss of quorum. Returns `None` if there is no such file.
+impl Tombstone {
+    /// Reads the file `TOMBSTONE`, which names the new cluster that replaced the old one after a loss of quorum. Returns `None` if there is no such file.
     ///
     /// # Errors
     /// If the file is damaged or cannot be read.
-    pub fn read<D: Disk>(disk: &D) -> Result<Option<GivenUp>, LogError> {
-        let Some(body) = small_file::read(disk, GIVEN_UP_FILE, GIVEN_UP_MAGIC)? else { return Ok(None) };
-        let damaged = |what: &str| LogError::corrupt(GIVEN_UP_FILE, 0, what);
+    pub fn read<D: Disk>(disk: &D) -> Result<Option<Tombstone>, LogError> {
+        let Some(body) = small_file::read(disk, TOMBSTONE_FILE, TOMBSTONE_MAGIC)? else { return Ok(None) };
+        let damaged = |reason: &str| LogError::corrupt(TOMBSTONE_FILE, 0, reason);
         let mut fields = &body[..];
         if fields.len() < 24 {
             return Err(damaged("the file is too short"));
@@ -36,10 +36,10 @@ impl GivenUp {
         let founder =
             NodeId::checked(fields.get_u64_le()).ok_or_else(|| damaged("the node id is out of range"))?;
         let token = String::from_utf8(fields.to_vec()).map_err(|_| damaged("the token is not UTF-8"))?;
-        Ok(Some(GivenUp { cluster, founder, token }))
+        Ok(Some(Tombstone { cluster, founder, token }))
     }
 
-    /// Writes the file GIVEN-UP durably. From then on, every node refuses to start with this data directory.
+    /// Writes the file TOMBSTONE durably. From then on, every node refuses to start with this data directory.
     ///
     /// # Errors
     /// [`LogError::Io`].
@@ -51,9 +51,9 @@ impl GivenUp {
         let mut body = self.cluster.0.to_vec();
         body.put_u64_le(self.founder.get());
         body.put_slice(self.token.as_bytes());
-        small_file::replace(disk, GIVEN_UP_FILE, GIVEN_UP_MAGIC, &body)
+        small_file::replace(disk, TOMBSTONE_FILE, TOMBSTONE_MAGIC, &body)
     }
 }
 
-const GIVEN_UP_FILE: &str = "GIVEN-UP";
-const GIVEN_UP_MAGIC: [u8; 8] = *b"QRTEGUP\n";
+const TOMBSTONE_FILE: &str = "TOMBSTONE";
+const TOMBSTONE_MAGIC: [u8; 8] = *b"QRTEGUP\n";

@@ -1,4 +1,4 @@
-//! Recovery of the log at startup. First `examine` reads and checks the whole log, and writes nothing. Then `repair` corrects the damage that a crash
+//! Recovery of the log at startup. First `replay_segments` reads and checks the whole log, and writes nothing. Then `repair` corrects the damage that a crash
 //! has left. Case numbers such as D4 refer to the kinds of damage listed in `docs/log-format.md`.
 
 use std::collections::VecDeque;
@@ -10,36 +10,36 @@ use quorate_raft::entry::{Entry, HardState, Membership, Payload};
 use quorate_raft::types::{ClusterId, EntryId, GroupId, Index};
 
 use crate::disk::Disk;
-use crate::error::{LogError, Note};
+use crate::error::{LogError, Warning};
 use crate::format::batch::{HARD_STATE_LEN, seal, take_hard_state};
-use crate::format::record::{Head, RecordKind, SECTOR, Seed, is_zero};
+use crate::format::record::{RecordHeader, RecordKind, SECTOR, Seed, is_zero};
 use crate::format::segment::{
-    FIRST_SEGMENT, MAX_SEGMENT_BYTES, Position, SEGMENT_DIR, SegmentHeader, SegmentMark, segment_name,
+    FIRST_SEGMENT, MAX_SEGMENT_BYTES, Position, SEGMENT_DIR, SegmentHeader, SegmentSummary, segment_name,
 };
 use crate::log::index::LogIndex;
 use crate::log::read::{ENTRY_OVERHEAD_BYTES, entry_bytes, entry_of, fill};
-use crate::meta::closed::Closing;
-use crate::recovery::scan::{Batch, Case, Item, Scanned, SegmentBytes};
-use crate::recovery::tail::{self, Proven, Suspect};
+use crate::meta::closed::ShutdownRecord;
+use crate::recovery::scan::{Batch, BatchFault, Item, Scanned, SegmentBytes};
+use crate::recovery::tail::{self, DamagedBatch, DurablePrefix};
 
 /// The parameters of log recovery. Recovery checks the log against some of them, such as the cluster id. Others are options, such as how many bytes
 /// of the newest entries to return.
 #[derive(Copy, Clone, Debug)]
-pub(crate) struct Expected {
+pub(crate) struct RecoveryOptions {
     pub(crate) cluster: ClusterId,
     pub(crate) group: GroupId,
     pub(crate) max_window_bytes: usize,
     /// The entry before the first one in the log, as the file LOG says.
     pub(crate) base: EntryId,
     /// The end of the log at the last clean shutdown, from the file CLOSED.
-    pub(crate) closed: Option<Closing>,
-    pub(crate) proven: Proven,
+    pub(crate) closed: Option<ShutdownRecord>,
+    pub(crate) durable_prefix: DurablePrefix,
     /// Whether to accept a log with damaged entries, provided that their ids (term and index) are still known.
-    pub(crate) damage_kept: bool,
+    pub(crate) allow_damage: bool,
 }
 
-/// The result of reading all log segments with [`examine`]: the recovered state, the end of the log, and the parts to repair after a crash.
-pub(crate) struct Examined {
+/// The result of reading all log segments with [`replay_segments`]: the recovered state, the end of the log, and the parts to repair after a crash.
+pub(crate) struct Recovered {
     pub(crate) replay: Replay,
     /// The header of the last segment.
     pub(crate) header: SegmentHeader,
@@ -48,7 +48,7 @@ pub(crate) struct Examined {
     /// Where the last damaged batch of the last segment ends, if there is one.
     pub(crate) damaged_through: Option<Position>,
     /// The last batches of the log, which may not have been synced: their offset in the last segment, and their bytes. `repair` writes them again.
-    unproven: (u64, Vec<u8>),
+    unsynced: (u64, Vec<u8>),
     /// The sectors of the torn tail.
     cut: Vec<Range<usize>>,
     /// The position at which `repair` writes the seal (end marker) of the second-to-last segment. Set only if the last segment is empty: a crash
@@ -63,16 +63,16 @@ pub(crate) struct Replay {
     pub(crate) memberships: Vec<(Index, Arc<Membership>)>,
     pub(crate) next_batch: u64,
     /// Damage that does not prevent opening the log.
-    pub(crate) notes: Vec<Note>,
+    pub(crate) warnings: Vec<Warning>,
     /// The segments that were read.
-    pub(crate) marks: VecDeque<SegmentMark>,
+    pub(crate) summaries: VecDeque<SegmentSummary>,
     /// The number of batches that were read.
     pub(crate) batches: u64,
     /// Each batch records the position up to which the log was durable when the batch was written. This field is the highest such position read so far.
     durable: Position,
-    expected: Expected,
+    expected: RecoveryOptions,
     /// The damaged batches found so far. They are searched later for a misdirected write.
-    suspects: Vec<Suspect>,
+    damaged_batches: Vec<DamagedBatch>,
     window: RecentEntries,
 }
 
@@ -91,7 +91,11 @@ struct SegmentEnd {
 }
 
 /// Reads all segments, which must be consecutive and at least one. Changes nothing.
-pub(crate) fn examine<D: Disk>(disk: &D, expected: Expected, segments: &[u64]) -> Result<Examined, LogError> {
+pub(crate) fn replay_segments<D: Disk>(
+    disk: &D,
+    expected: RecoveryOptions,
+    segments: &[u64],
+) -> Result<Recovered, LogError> {
     let mut replay = Replay::new(expected);
     let mut before: Option<Position> = None;
     let mut before_sealed = true;
@@ -104,13 +108,13 @@ pub(crate) fn examine<D: Disk>(disk: &D, expected: Expected, segments: &[u64]) -
         let header = check_header(&file, bytes, *segment, expected)?;
         replay.check_follows(&file, &header, before)?;
         let (previous, lowest) = (header.previous, None);
-        replay.marks.push_back(SegmentMark { segment: *segment, previous, lowest });
+        replay.summaries.push_back(SegmentSummary { segment: *segment, previous, lowest });
         let seed = Seed::new(expected.cluster, *segment);
         let content = SegmentBytes { file: &file, segment: *segment, group: expected.group, seed, bytes };
         if !before_sealed && !is_zero(&bytes[SECTOR..]) {
             let before = before.expect("only a segment that was read can lack its seal");
-            let what = "the segment has no seal, but the one after it is in use"; // Case D10 in docs/log-format.md.
-            return Err(LogError::corrupt(&segment_name(before.segment), before.offset, what));
+            let reason = "the segment has no seal, but the one after it is in use"; // Case D10 in docs/log-format.md.
+            return Err(LogError::corrupt(&segment_name(before.segment), before.offset, reason));
         }
         let end = replay.read_segment(&content, is_last)?;
         let position = Position { segment: *segment, offset: end.at as u64 };
@@ -118,16 +122,16 @@ pub(crate) fn examine<D: Disk>(disk: &D, expected: Expected, segments: &[u64]) -
             let from = if replay.durable.segment == *segment { replay.durable.offset } else { SECTOR as u64 };
             let from = usize::try_from(from).unwrap_or(end.at).clamp(SECTOR, end.at);
             let seal = before.filter(|_| end.at == SECTOR);
-            let unproven = (from as u64, bytes[from..end.at].to_vec());
-            let damaged = replay.suspects.last().filter(|suspect| suspect.file == file);
+            let unsynced = (from as u64, bytes[from..end.at].to_vec());
+            let damaged = replay.damaged_batches.last().filter(|damaged| damaged.file == file);
             let damaged_through = damaged
                 .map(|batch| Position { segment: *segment, offset: (batch.at + batch.bytes.len()) as u64 });
-            return Ok(Examined {
+            return Ok(Recovered {
                 replay,
                 header,
                 end: position,
                 damaged_through,
-                unproven,
+                unsynced,
                 cut: end.cut,
                 seal,
             });
@@ -144,27 +148,27 @@ pub(crate) fn examine<D: Disk>(disk: &D, expected: Expected, segments: &[u64]) -
 /// operating system may mark unwritten pages as clean, and later syncs skip those pages.
 pub(crate) fn repair<D: Disk>(
     disk: &D,
-    expected: Expected,
-    examined: &Examined,
+    expected: RecoveryOptions,
+    recovered: &Recovered,
 ) -> Result<D::File, LogError> {
-    if let Some(at) = examined.seal {
+    if let Some(at) = recovered.seal {
         let name = segment_name(at.segment);
         let failed = |error| LogError::io("cannot repair", &name, error);
         let file = disk.open(&name).map_err(failed)?;
         let seed = Seed::new(expected.cluster, at.segment);
-        let sector = seal(seed, at.offset, expected.group, examined.end.segment);
+        let sector = seal(seed, at.offset, expected.group, recovered.end.segment);
         disk.write_at(&file, &sector, at.offset).map_err(failed)?;
         disk.sync(&file).map_err(failed)?;
     }
-    let name = segment_name(examined.end.segment);
+    let name = segment_name(recovered.end.segment);
     let failed = |error| LogError::io("cannot repair", &name, error);
     let file = disk.open(&name).map_err(failed)?;
-    let (at, bytes) = &examined.unproven;
+    let (at, bytes) = &recovered.unsynced;
     if !bytes.is_empty() {
         disk.write_at(&file, bytes, *at).map_err(failed)?;
     }
-    for range in &examined.cut {
-        assert!(range.start as u64 >= examined.end.offset, "what is cut stands behind the last whole batch");
+    for range in &recovered.cut {
+        assert!(range.start as u64 >= recovered.end.offset, "what is cut stands behind the last whole batch");
         disk.write_at(&file, &vec![0; range.len()], range.start as u64).map_err(failed)?;
     }
     disk.sync(&file).map_err(failed)?;
@@ -172,13 +176,13 @@ pub(crate) fn repair<D: Disk>(
     Ok(file)
 }
 
-impl Examined {
+impl Recovered {
     /// Describes where the recovered log ends, for a comparison with the file CLOSED of the last clean shutdown.
-    pub(crate) fn closing(&self, expected: Expected) -> Closing {
-        Closing {
+    pub(crate) fn shutdown_record(&self, expected: RecoveryOptions) -> ShutdownRecord {
+        ShutdownRecord {
             cluster: expected.cluster,
             group: expected.group,
-            first_segment: self.replay.marks.front().expect("a log has a segment").segment,
+            first_segment: self.replay.summaries.front().expect("a log has a segment").segment,
             end: self.end,
             next_batch: self.replay.next_batch,
             last: self.replay.index.last(),
@@ -198,16 +202,16 @@ impl Examined {
 }
 
 impl Replay {
-    fn new(expected: Expected) -> Replay {
+    fn new(expected: RecoveryOptions) -> Replay {
         Replay {
             index: LogIndex::new(expected.base),
-            notes: Vec::new(),
-            suspects: Vec::new(),
+            warnings: Vec::new(),
+            damaged_batches: Vec::new(),
             expected,
             hard_state: HardState::default(),
             memberships: Vec::new(),
             next_batch: 1,
-            marks: VecDeque::new(),
+            summaries: VecDeque::new(),
             batches: 0,
             durable: Position { segment: 0, offset: 0 },
             window: RecentEntries {
@@ -236,8 +240,8 @@ impl Replay {
             }
         }
         if before.is_none() && header.segment == FIRST_SEGMENT {
-            // A new log may begin with the flag `behind` set.
-            self.hard_state.behind = header.hard_state.behind;
+            // A new log may begin with the flag `rolled_back` set.
+            self.hard_state.rolled_back = header.hard_state.rolled_back;
         }
         let follows = header.previous_end == before.map_or(0, |before| before.offset)
             && header.previous == self.index.last()
@@ -264,8 +268,8 @@ impl Replay {
                 }
                 Scanned::Seal(next) => {
                     if is_last || next != segment.segment + 1 {
-                        let what = format!("the log goes on in {}, which is missing", segment_name(next)); // Case D7 in docs/log-format.md.
-                        return Err(segment.damage(at, what));
+                        let reason = format!("the log goes on in {}, which is missing", segment_name(next)); // Case D7 in docs/log-format.md.
+                        return Err(segment.damage(at, reason));
                     }
                     if !is_zero(&segment.bytes[at + SECTOR..]) {
                         return Err(segment.damage(at + SECTOR, "bytes after the seal of the segment"));
@@ -275,29 +279,29 @@ impl Replay {
                 // A segment gets its seal (end marker) only after the next segment is created. A crash between these two steps leaves the segment
                 // without a seal. So a missing seal is damage only if the next segment is in use; see case D10 in `docs/log-format.md`.
                 Scanned::BrokenBatch(broken)
-                    if !is_last && broken.case == Case::NoStart && is_zero(&segment.bytes[at..]) =>
+                    if !is_last && broken.case == BatchFault::NoStart && is_zero(&segment.bytes[at..]) =>
                 {
                     return Ok(SegmentEnd { at, sealed: false, cut: Vec::new() });
                 }
                 Scanned::BrokenBatch(broken) => {
                     let damage = if is_last {
-                        match tail::judge(segment, at, &broken, self.expected.proven) {
+                        match tail::classify(segment, at, &broken, self.expected.durable_prefix) {
                             Ok(cut) => {
-                                tail::refuse_misplaced(segment, at, &self.suspects)?;
+                                tail::check_misdirected(segment, at, &self.damaged_batches)?;
                                 return Ok(SegmentEnd { at, sealed: false, cut });
                             }
                             Err(damage) => damage,
                         }
                     } else {
-                        segment.damage(broken.at, format!("{}, but a later segment follows", broken.what))
+                        segment.damage(broken.at, format!("{}, but a later segment follows", broken.reason))
                     };
                     let Some(batch) = segment.salvage(at, &broken) else {
-                        let cut = self.behind_the_end(segment, at).ok_or(damage)?;
+                        let cut = self.stray_sectors(segment, at).ok_or(damage)?;
                         return Ok(SegmentEnd { at, sealed: false, cut });
                     };
                     self.apply(segment, at, &batch)?;
                     let bytes = Bytes::copy_from_slice(&segment.bytes[at..batch.end]);
-                    self.suspects.push(Suspect { file: segment.file.to_owned(), at, bytes });
+                    self.damaged_batches.push(DamagedBatch { file: segment.file.to_owned(), at, bytes });
                     at = batch.end;
                 }
             }
@@ -309,19 +313,19 @@ impl Replay {
     ///
     /// Returns `None` in each of these cases:
     ///
-    /// - The option `damage_kept` is off, so the log must have no damage.
+    /// - The option `allow_damage` is off, so the log must have no damage.
     /// - The log was not closed cleanly at `at`.
     /// - One of the sectors holds the start record or the footer of a batch.
-    fn behind_the_end(&mut self, segment: &SegmentBytes<'_>, at: usize) -> Option<Vec<Range<usize>>> {
+    fn stray_sectors(&mut self, segment: &SegmentBytes<'_>, at: usize) -> Option<Vec<Range<usize>>> {
         let here = Position { segment: segment.segment, offset: at as u64 };
-        if !self.expected.damage_kept || self.expected.closed.is_none_or(|closed| closed.end != here) {
+        if !self.expected.allow_damage || self.expected.closed.is_none_or(|closed| closed.end != here) {
             return None;
         }
         let mut cut: Vec<Range<usize>> = Vec::new();
         for place in (at..segment.bytes.len()).step_by(SECTOR) {
             let range = place..segment.bytes.len().min(place + SECTOR);
             if !is_zero(&segment.bytes[range.clone()]) {
-                if segment.batch_head_at(place, place).is_some() {
+                if segment.batch_header_at(place, place).is_some() {
                     return None;
                 }
                 cut.push(range);
@@ -332,26 +336,26 @@ impl Replay {
         Some(cut)
     }
 
-    fn note(&mut self, segment: &SegmentBytes<'_>, at: usize, what: String) {
-        self.notes.push(Note { file: segment.file.to_owned(), offset: at as u64, what });
+    fn note(&mut self, segment: &SegmentBytes<'_>, at: usize, reason: String) {
+        self.warnings.push(Warning { file: segment.file.to_owned(), offset: at as u64, reason });
     }
 
     fn apply(&mut self, segment: &SegmentBytes<'_>, at: usize, batch: &Batch) -> Result<(), LogError> {
-        if let Some((at, what)) = batch.flaws.first().filter(|_| !self.expected.damage_kept) {
-            return Err(segment.damage(*at, what.clone()));
+        if let Some((at, reason)) = batch.defects.first().filter(|_| !self.expected.allow_damage) {
+            return Err(segment.damage(*at, reason.clone()));
         }
-        if batch.head.number != self.next_batch {
-            let what = format!("found batch {}, expected batch {}", batch.head.number, self.next_batch); // Case D5 in docs/log-format.md.
-            return Err(segment.damage(at, what));
+        if batch.header.number != self.next_batch {
+            let reason = format!("found batch {}, expected batch {}", batch.header.number, self.next_batch); // Case D5 in docs/log-format.md.
+            return Err(segment.damage(at, reason));
         }
         let here = Position { segment: segment.segment, offset: at as u64 };
-        if batch.head.durable > here {
+        if batch.header.durable > here {
             return Err(
                 segment.damage(at, "the durable position in the batch is after the start of the batch")
             );
         }
-        for (place, what) in &batch.flaws {
-            self.note(segment, *place, what.clone());
+        for (place, reason) in &batch.defects {
+            self.note(segment, *place, reason.clone());
         }
         // Copy the batch out of the segment buffer. Entries are slices of the copy, so they do not keep the whole segment in memory.
         let bytes = Bytes::copy_from_slice(&segment.bytes[at..batch.end - SECTOR]);
@@ -359,10 +363,10 @@ impl Replay {
             match item {
                 Item::Record(place, record) => {
                     let body = bytes.slice(record.body.start - at..record.body.end - at);
-                    self.apply_record(segment, *place, &record.head, body)?;
+                    self.apply_record(segment, *place, &record.header, body)?;
                 }
                 Item::Lost(id) => {
-                    self.cut_for(segment, at, *id)?;
+                    self.truncate_for(segment, at, *id)?;
                     self.window.push(None);
                     self.index.append_damaged(*id, here);
                 }
@@ -370,12 +374,12 @@ impl Replay {
             }
         }
         if let Some(hard_state) = batch.hard_state {
-            if batch.flaws.is_empty() && hard_state != self.hard_state {
+            if batch.defects.is_empty() && hard_state != self.hard_state {
                 return Err(segment.damage(at, "the term or vote in the footer does not match its batch"));
             }
             self.hard_state = hard_state;
         }
-        self.durable = self.durable.max(batch.head.durable);
+        self.durable = self.durable.max(batch.header.durable);
         self.next_batch += 1;
         self.batches += 1;
         Ok(())
@@ -385,10 +389,10 @@ impl Replay {
         &mut self,
         segment: &SegmentBytes<'_>,
         at: usize,
-        head: &Head,
+        header: &RecordHeader,
         mut body: Bytes,
     ) -> Result<(), LogError> {
-        if head.kind == RecordKind::HardState {
+        if header.kind == RecordKind::HardState {
             if body.len() != HARD_STATE_LEN {
                 return Err(segment.damage(at, "a hard state has the wrong length"));
             }
@@ -397,15 +401,15 @@ impl Replay {
                 hard_state.ok_or_else(|| segment.damage(at, "a term or a vote is out of range"))?;
             return Ok(());
         }
-        let entry = entry_of(head, body).map_err(|what| segment.damage(at, what))?;
+        let entry = entry_of(header, body).map_err(|reason| segment.damage(at, reason))?;
         let entry = entry.expect("a batch holds entries and hard states only");
         let place = Position { segment: segment.segment, offset: at as u64 };
-        if head.kind.is_repair() {
+        if header.kind.is_repair() {
             self.repair(entry, place);
             return Ok(());
         }
         let id = entry.id;
-        self.cut_for(segment, at, id)?;
+        self.truncate_for(segment, at, id)?;
         if let Payload::Membership(membership) = &entry.payload {
             self.memberships.push((id.index, Arc::clone(membership)));
         }
@@ -415,11 +419,11 @@ impl Replay {
     }
 
     /// Truncates the recovered log before the entry `id` is appended: removes all entries from `id.index` on.
-    fn cut_for(&mut self, segment: &SegmentBytes<'_>, at: usize, id: EntryId) -> Result<(), LogError> {
-        if let Some(why) = self.index.refuses(id) {
+    fn truncate_for(&mut self, segment: &SegmentBytes<'_>, at: usize, id: EntryId) -> Result<(), LogError> {
+        if let Some(why) = self.index.append_error(id) {
             return Err(segment.damage(at, why)); // Case D8 in docs/log-format.md.
         }
-        self.marks.back_mut().expect("a record stands in a segment").note(id.index);
+        self.summaries.back_mut().expect("a record stands in a segment").note(id.index);
         self.window.truncate(self.index.last().index.0 + 1 - id.index.0);
         while self.memberships.last().is_some_and(|(index, _)| *index >= id.index) {
             self.memberships.pop();
@@ -459,11 +463,11 @@ impl RecentEntries {
         self.shrink();
     }
 
-    /// Replaces the placeholder of a damaged entry by the repaired `entry`, if the placeholder is still in memory. `behind` is
+    /// Replaces the placeholder of a damaged entry by the repaired `entry`, if the placeholder is still in memory. `distance` is
     /// the number of entries after it in the log.
-    fn fill(&mut self, behind: u64, entry: Entry) {
+    fn fill(&mut self, distance: u64, entry: Entry) {
         let len = self.entries.len();
-        let at = usize::try_from(behind).ok().and_then(|behind| len.checked_sub(1 + behind));
+        let at = usize::try_from(distance).ok().and_then(|distance| len.checked_sub(1 + distance));
         if let Some(slot) = at.and_then(|at| self.entries.get_mut(at)) {
             self.bytes = self.bytes - slot_bytes(slot.as_ref()) + slot_bytes(Some(&entry));
             *slot = Some(entry);
@@ -514,29 +518,30 @@ fn check_header(
     file: &str,
     bytes: &[u8],
     segment: u64,
-    expected: Expected,
+    expected: RecoveryOptions,
 ) -> Result<SegmentHeader, LogError> {
     let Some(sector) = bytes.first_chunk::<SECTOR>() else {
         return Err(LogError::corrupt(file, 0, "the file is shorter than a segment's header"));
     };
     let header = SegmentHeader::decode(file, sector)?;
     if header.cluster != expected.cluster {
-        return Err(LogError::OtherCluster {
+        return Err(LogError::ClusterMismatch {
             file: file.to_owned(),
             found: header.cluster,
-            wanted: expected.cluster,
+            expected: expected.cluster,
         });
     }
     if header.segment != segment {
-        let what = format!("the file has the name of segment {segment} and holds segment {}", header.segment);
-        return Err(LogError::corrupt(file, 0, what));
+        let reason =
+            format!("the file has the name of segment {segment} and holds segment {}", header.segment);
+        return Err(LogError::corrupt(file, 0, reason));
     }
     if header.group != expected.group {
         return Err(LogError::corrupt(file, 0, "the segment belongs to another group"));
     }
     if header.len != bytes.len() as u64 {
-        let what = format!("the file has {} bytes instead of {}", bytes.len(), header.len);
-        return Err(LogError::corrupt(file, bytes.len() as u64, what));
+        let reason = format!("the file has {} bytes instead of {}", bytes.len(), header.len);
+        return Err(LogError::corrupt(file, bytes.len() as u64, reason));
     }
     Ok(header)
 }

@@ -4,33 +4,35 @@
 
 use quorate_raft::types::EntryId;
 
-use crate::format::batch::{BATCH_HEAD_LEN, BatchHead, Footer, Run};
-use crate::format::record::{self, FoundRecord, HEAD_LEN, RecordKind, SECTOR, is_zero};
-use crate::recovery::scan::{Batch, BrokenBatch, Case, Item, SegmentBytes};
+use crate::format::batch::{BATCH_HEADER_LEN, BatchHeader, Footer, Run};
+use crate::format::record::{self, Decoded, HEADER_LEN, RecordKind, SECTOR, is_zero};
+use crate::recovery::scan::{Batch, BatchFault, BrokenBatch, Item, SegmentBytes};
 
 impl SegmentBytes<'_> {
     /// Returns the readable part of the damaged batch at offset `at`. `None` if the end of the batch or the ids of its entries cannot be determined.
     pub(crate) fn salvage(&self, at: usize, broken: &BrokenBatch) -> Option<Batch> {
         assert!(at.is_multiple_of(SECTOR), "a batch begins with a sector");
         let mut batch = match broken.case {
-            Case::NoStart | Case::StartBroken => {
+            BatchFault::NoStart | BatchFault::StartBroken => {
                 let (footer_at, footer) = self.footer_of(at)?;
-                self.by_footer(at, footer_at, footer)?
+                self.salvage_from_footer(at, footer_at, footer)?
             }
-            Case::RecordsLost | Case::RecordsBroken => {
-                let head = self.head_at(at)?;
-                let footer_at = footer_place(at, head)?;
-                self.by_footer(at, footer_at, self.footer_at(footer_at)?)?
+            BatchFault::RecordsLost | BatchFault::RecordsBroken => {
+                let header = self.header_at(at)?;
+                let footer_at = footer_offset(at, header)?;
+                self.salvage_from_footer(at, footer_at, self.footer_at(footer_at)?)?
             }
-            Case::NoFooter | Case::FooterBroken => self.by_start(at, self.head_at(at)?)?,
+            BatchFault::NoFooter | BatchFault::FooterBroken => {
+                self.salvage_from_start(at, self.header_at(at)?)?
+            }
         };
-        batch.flaws.retain(|(place, _)| *place != broken.at);
-        batch.flaws.insert(0, (broken.at, broken.what.clone()));
+        batch.defects.retain(|(place, _)| *place != broken.at);
+        batch.defects.insert(0, (broken.at, broken.reason.clone()));
         Some(batch)
     }
 
-    fn head_at(&self, at: usize) -> Option<BatchHead> {
-        self.batch_head_at(at, at).filter(|(kind, _)| *kind == RecordKind::Start).map(|(_, head)| head)
+    fn header_at(&self, at: usize) -> Option<BatchHeader> {
+        self.batch_header_at(at, at).filter(|(kind, _)| *kind == RecordKind::Start).map(|(_, header)| header)
     }
 
     /// Searches for the footer of the batch at `at`, whose start record is lost. `None` unless the next footer in the segment belongs to that batch.
@@ -38,7 +40,7 @@ impl SegmentBytes<'_> {
         let mut footer_at = at + SECTOR;
         while footer_at < self.bytes.len() {
             if let Some(footer) = self.footer_at(footer_at) {
-                let own = footer.start == at as u64 && footer_place(at, footer.head) == Some(footer_at);
+                let own = footer.start == at as u64 && footer_offset(at, footer.header) == Some(footer_at);
                 return own.then_some((footer_at, footer));
             }
             footer_at += SECTOR;
@@ -47,43 +49,44 @@ impl SegmentBytes<'_> {
     }
 
     /// Salvages a batch whose footer is lost, with the help of its start record. `None` unless all records are intact.
-    fn by_start(&self, at: usize, head: BatchHead) -> Option<Batch> {
-        let footer_at = footer_place(at, head)?;
-        let (mut items, runs) = self.walk(at, at + head.records_len as usize, head).ok()?;
+    fn salvage_from_start(&self, at: usize, header: BatchHeader) -> Option<Batch> {
+        let footer_at = footer_offset(at, header)?;
+        let (mut items, runs) = self.walk(at, at + header.records_len as usize, header).ok()?;
         items.push(Item::Gap);
         let end = footer_at + SECTOR;
         (end <= self.bytes.len()).then_some(Batch {
-            head,
+            header,
             runs,
             hard_state: None,
             items,
             end,
-            flaws: Vec::new(),
+            defects: Vec::new(),
         })
     }
 
     /// Salvages a batch with the help of its intact footer, which lists the entries. Keeps every record that can be read.
-    fn by_footer(&self, at: usize, footer_at: usize, footer: Footer) -> Option<Batch> {
+    fn salvage_from_footer(&self, at: usize, footer_at: usize, footer: Footer) -> Option<Batch> {
         let mut walk = Walk {
             segment: self,
-            records_end: at + footer.head.records_len as usize,
-            ids: ids_of(&footer.runs, footer.head)?,
+            records_end: at + footer.header.records_len as usize,
+            ids: ids_of(&footer.runs, footer.header)?,
             next: 0,
             items: Vec::new(),
-            flaws: Vec::new(),
-            looked_bytes: 0,
+            defects: Vec::new(),
+            checked_bytes: 0,
         };
-        if self.head_at(at).is_none() {
+        if self.header_at(at).is_none() {
             walk.items.push(Item::Gap);
         }
-        walk.run(at + HEAD_LEN + BATCH_HEAD_LEN);
-        let Walk { mut items, mut flaws, records_end, .. } = walk;
+        walk.run(at + HEADER_LEN + BATCH_HEADER_LEN);
+        let Walk { mut items, mut defects, records_end, .. } = walk;
         if !is_zero(self.bytes.get(records_end..footer_at)?) {
-            flaws.push((records_end, "the bytes between the records and the footer are not zero".to_owned()));
+            defects
+                .push((records_end, "the bytes between the records and the footer are not zero".to_owned()));
         }
         items.push(Item::Gap);
-        let (head, hard_state) = (footer.head, Some(footer.hard_state));
-        Some(Batch { head, runs: footer.runs, hard_state, items, end: footer_at + SECTOR, flaws })
+        let (header, hard_state) = (footer.header, Some(footer.hard_state));
+        Some(Batch { header, runs: footer.runs, hard_state, items, end: footer_at + SECTOR, defects })
     }
 }
 
@@ -96,35 +99,35 @@ struct Walk<'a, 'b> {
     /// The position in `ids` of the next entry.
     next: usize,
     items: Vec<Item>,
-    flaws: Vec<(usize, String)>,
+    defects: Vec<(usize, String)>,
     /// The number of bytes whose checksum was computed, to bound the cost of a search through damaged bytes.
-    looked_bytes: usize,
+    checked_bytes: usize,
 }
 
 impl Walk<'_, '_> {
     fn run(&mut self, from: usize) {
-        let (mut place, mut whole) = (from, true);
+        let (mut place, mut in_sync) = (from, true);
         while place < self.records_end {
-            if (whole || self.may_look(place))
+            if (in_sync || self.may_decode(place))
                 && let Some(next) = self.take(place)
             {
-                (place, whole) = (next, true);
+                (place, in_sync) = (next, true);
                 continue;
             }
-            if whole {
-                self.flaws.push((place, "a record that the footer names is damaged".to_owned()));
+            if in_sync {
+                self.defects.push((place, "a record that the footer names is damaged".to_owned()));
                 self.items.push(Item::Gap);
             }
-            (place, whole) = (place + record::ALIGN, false);
+            (place, in_sync) = (place + record::ALIGN, false);
         }
-        self.lose_up_to(self.ids.len());
+        self.mark_lost_up_to(self.ids.len());
     }
 
     /// Whether to try to decode a record at offset `place`: the bytes look like a record header, and the search is still within its cost limit.
-    fn may_look(&self, place: usize) -> bool {
+    fn may_decode(&self, place: usize) -> bool {
         let bytes = &self.segment.bytes[place..self.records_end];
-        let max_looks = MAX_LOOKS * (self.segment.bytes.len() + SECTOR);
-        self.looked_bytes < max_looks && record::may_begin(bytes, self.segment.group)
+        let max_bytes = MAX_SEARCH_FACTOR * (self.segment.bytes.len() + SECTOR);
+        self.checked_bytes < max_bytes && record::may_begin(bytes, self.segment.group)
     }
 
     /// Adds the record at offset `place` to the salvaged batch, if the record is intact and belongs to the batch. Returns the
@@ -133,19 +136,19 @@ impl Walk<'_, '_> {
         let body = &self.segment.bytes[..self.records_end];
         let len = u32::from_le_bytes(body.get(place + 4..place + 8)?.try_into().ok()?) as usize;
         if place + len <= self.records_end {
-            self.looked_bytes += len;
+            self.checked_bytes += len;
         }
-        let FoundRecord::Record(record) = record::look(body, place, self.segment.seed, 0) else {
+        let Decoded::Record(record) = record::decode(body, place, self.segment.seed, 0) else {
             return None;
         };
-        let kind = record.head.kind;
-        if record.head.group != self.segment.group {
+        let kind = record.header.kind;
+        if record.header.group != self.segment.group {
             return None;
         }
         if kind.is_entry() {
-            let id = EntryId::new(record.head.term, record.head.index);
+            let id = EntryId::new(record.header.term, record.header.index);
             let ahead = self.ids[self.next..].iter().position(|named| *named == id)?;
-            self.lose_up_to(self.next + ahead);
+            self.mark_lost_up_to(self.next + ahead);
             self.next += 1;
         } else if kind != RecordKind::HardState && !kind.is_repair() {
             return None;
@@ -156,21 +159,22 @@ impl Walk<'_, '_> {
     }
 
     /// Marks the entries `ids[next..place]` as lost.
-    fn lose_up_to(&mut self, place: usize) {
+    fn mark_lost_up_to(&mut self, place: usize) {
         self.items.extend(self.ids[self.next..place].iter().map(|id| Item::Lost(*id)));
         self.next = place;
     }
 }
 
 /// The offset of the footer of a batch.
-fn footer_place(at: usize, head: BatchHead) -> Option<usize> {
-    at.checked_add((head.records_len as usize).next_multiple_of(SECTOR))
+fn footer_offset(at: usize, header: BatchHeader) -> Option<usize> {
+    at.checked_add((header.records_len as usize).next_multiple_of(SECTOR))
 }
 
 /// Expands `runs` into single entry ids; `None` if there are more ids than the batch has space for.
-fn ids_of(runs: &[Run], head: BatchHead) -> Option<Vec<EntryId>> {
+fn ids_of(runs: &[Run], header: BatchHeader) -> Option<Vec<EntryId>> {
     let count = runs.iter().try_fold(0_u64, |count, run| count.checked_add(run.len))?;
-    let fits = count < u64::from(head.records) && count * HEAD_LEN as u64 <= u64::from(head.records_len);
+    let fits =
+        count < u64::from(header.records) && count * HEADER_LEN as u64 <= u64::from(header.records_len);
     let of = |run: &Run| {
         let EntryId { term, index } = run.first;
         (0..run.len).map(move |ahead| EntryId { term, index: index.plus(ahead) })
@@ -181,4 +185,4 @@ fn ids_of(runs: &[Run], head: BatchHead) -> Option<Vec<EntryId>> {
 
 /// Limits the search for intact records in a damaged batch: the number of bytes to checksum, as a multiple of the segment size.
 /// Without a limit, data that looks like many record headers would make the search very slow.
-const MAX_LOOKS: usize = 8;
+const MAX_SEARCH_FACTOR: usize = 8;

@@ -4,8 +4,8 @@ use quorate_raft::entry::HardState;
 use quorate_raft::types::{EntryId, GroupId};
 
 use crate::error::LogError;
-use crate::format::batch::{BATCH_HEAD_LEN, BatchHead, Footer, Run, zero_sectors};
-use crate::format::record::{self, FoundRecord, HEAD_LEN, Record, RecordKind, SECTOR, Seed, is_zero};
+use crate::format::batch::{BATCH_HEADER_LEN, BatchHeader, Footer, Run, zero_sectors};
+use crate::format::record::{self, Decoded, HEADER_LEN, Record, RecordKind, SECTOR, Seed, is_zero};
 
 /// A whole segment in memory.
 #[derive(Copy, Clone)]
@@ -32,7 +32,7 @@ pub(crate) enum Scanned {
 /// An intact batch, or the readable part of a damaged one (`recovery/salvage.rs`).
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(crate) struct Batch {
-    pub(crate) head: BatchHead,
+    pub(crate) header: BatchHeader,
     pub(crate) runs: Vec<Run>,
     /// Term and vote at the end of the batch, from the footer. `None` if the footer is lost; such a batch is accepted only if all
     /// its records are intact.
@@ -42,7 +42,7 @@ pub(crate) struct Batch {
     /// Where the next batch begins.
     pub(crate) end: usize,
     /// The offset and a description of each damaged place. Empty for an intact batch.
-    pub(crate) flaws: Vec<(usize, String)>,
+    pub(crate) defects: Vec<(usize, String)>,
 }
 
 /// The records of an intact batch, and the ids of its entries as ranges of one term each.
@@ -62,16 +62,16 @@ pub(crate) enum Item {
 /// The reason why no intact batch could be read at an offset of a segment.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(crate) struct BrokenBatch {
-    pub(crate) case: Case,
+    pub(crate) case: BatchFault,
     /// The offset in the segment at which the damage was found.
     pub(crate) at: usize,
-    pub(crate) what: String,
+    pub(crate) reason: String,
 }
 
 /// The ways in which a batch can be invalid, as numbered in `docs/log-format.md`. A crash can cause the first three if
 /// the batch was not synced; it cannot cause the others.
 #[derive(Copy, Clone, PartialEq, Eq, Debug)]
-pub(crate) enum Case {
+pub(crate) enum BatchFault {
     /// The first sector of the batch is all zeros. This is case T1 in `docs/log-format.md`.
     NoStart,
     /// The sector that should hold the footer of the batch is all zeros. This is case T2 in `docs/log-format.md`.
@@ -87,64 +87,71 @@ pub(crate) enum Case {
     RecordsBroken,
 }
 
-impl Case {
+impl BatchFault {
     /// Whether a crash before the sync can leave a batch in this state.
     pub(crate) fn may_be_torn(self) -> bool {
         match self {
-            Case::NoStart | Case::NoFooter | Case::RecordsLost => true,
-            Case::StartBroken | Case::FooterBroken | Case::RecordsBroken => false,
+            BatchFault::NoStart | BatchFault::NoFooter | BatchFault::RecordsLost => true,
+            BatchFault::StartBroken | BatchFault::FooterBroken | BatchFault::RecordsBroken => false,
         }
     }
 }
 
 impl SegmentBytes<'_> {
     /// An error for damage at this offset of the segment.
-    pub(crate) fn damage(&self, at: usize, what: impl Into<String>) -> LogError {
-        LogError::corrupt(self.file, at as u64, what)
+    pub(crate) fn damage(&self, at: usize, reason: impl Into<String>) -> LogError {
+        LogError::corrupt(self.file, at as u64, reason)
     }
 
     /// Reads the batch or the seal (end marker of the segment) at the offset `at`, which is a sector boundary.
     pub(crate) fn scan(&self, at: usize) -> Scanned {
-        let broken =
-            |case, at, what: &str| Scanned::BrokenBatch(BrokenBatch { case, at, what: what.to_owned() });
-        let Some(first) = self.sector(at) else { return broken(Case::NoStart, at, "the segment ends here") };
+        let broken = |case, at, reason: &str| {
+            Scanned::BrokenBatch(BrokenBatch { case, at, reason: reason.to_owned() })
+        };
+        let Some(first) = self.sector(at) else {
+            return broken(BatchFault::NoStart, at, "the segment ends here");
+        };
         if is_zero(first) {
-            return broken(Case::NoStart, at, "nothing was written here");
+            return broken(BatchFault::NoStart, at, "nothing was written here");
         }
-        let head = match record::look(first, 0, self.seed, at as u64) {
-            FoundRecord::Record(record) if record.head.kind == RecordKind::Seal => {
+        let header = match record::decode(first, 0, self.seed, at as u64) {
+            Decoded::Record(record) if record.header.kind == RecordKind::Seal => {
                 return self.scan_seal(at, &record);
             }
-            FoundRecord::Record(record) => match self.start_of(first, &record) {
-                Some(head) => head,
-                None => return broken(Case::StartBroken, at, "expected the start record of a batch"),
+            Decoded::Record(record) => match self.start_of(first, &record) {
+                Some(header) => header,
+                None => return broken(BatchFault::StartBroken, at, "expected the start record of a batch"),
             },
-            FoundRecord::Flawed(what) => return broken(Case::StartBroken, at, what),
-            FoundRecord::Nothing | FoundRecord::CutOff(_) => {
-                return broken(Case::StartBroken, at, "no batch begins here, but the sector is not empty");
+            Decoded::Invalid(reason) => return broken(BatchFault::StartBroken, at, reason),
+            Decoded::Nothing | Decoded::Incomplete(_) => {
+                return broken(
+                    BatchFault::StartBroken,
+                    at,
+                    "no batch begins here, but the sector is not empty",
+                );
             }
         };
-        let footer_at = at + (head.records_len as usize).next_multiple_of(SECTOR);
+        let footer_at = at + (header.records_len as usize).next_multiple_of(SECTOR);
         let Some(sector) = self.sector(footer_at) else {
-            return broken(Case::StartBroken, at, "a batch that is longer than its segment");
+            return broken(BatchFault::StartBroken, at, "a batch that is longer than its segment");
         };
         if is_zero(sector) {
-            return broken(Case::NoFooter, footer_at, "the batch has no footer: it was never finished");
+            return broken(BatchFault::NoFooter, footer_at, "the batch has no footer: it was never finished");
         }
         let Some(footer) = self.footer_at(footer_at) else {
-            return broken(Case::FooterBroken, footer_at, "the footer of the batch is damaged");
+            return broken(BatchFault::FooterBroken, footer_at, "the footer of the batch is damaged");
         };
-        if footer.head != head || footer.start != at as u64 {
-            return broken(Case::FooterBroken, footer_at, "the footer belongs to another batch");
+        if footer.header != header || footer.start != at as u64 {
+            return broken(BatchFault::FooterBroken, footer_at, "the footer belongs to another batch");
         }
         match self.records(at, footer_at, &footer) {
             Ok(items) => Scanned::Batch(Batch {
-                head,
+                header,
                 runs: footer.runs,
                 hard_state: Some(footer.hard_state),
                 items,
                 end: footer_at + SECTOR,
-                flaws: Vec::new(),
+                defects: Vec::new(),
             }),
             Err(broken) => Scanned::BrokenBatch(broken),
         }
@@ -154,14 +161,14 @@ impl SegmentBytes<'_> {
     ///
     /// The checksum of a record includes the record's offset. This function verifies the checksum with the offset `as_if_at`, so the caller can
     /// detect a sector that was written to the wrong place.
-    pub(crate) fn batch_head_at(&self, at: usize, as_if_at: usize) -> Option<(RecordKind, BatchHead)> {
+    pub(crate) fn batch_header_at(&self, at: usize, as_if_at: usize) -> Option<(RecordKind, BatchHeader)> {
         let sector = self.sector(at)?;
-        let FoundRecord::Record(record) = record::look(sector, 0, self.seed, as_if_at as u64) else {
+        let Decoded::Record(record) = record::decode(sector, 0, self.seed, as_if_at as u64) else {
             return None;
         };
-        let head = match record.head.kind {
+        let header = match record.header.kind {
             RecordKind::Start => self.start_of(sector, &record)?,
-            RecordKind::Footer => Footer::decode(&sector[record.body.clone()])?.head,
+            RecordKind::Footer => Footer::decode(&sector[record.body.clone()])?.header,
             RecordKind::Noop
             | RecordKind::Command
             | RecordKind::Membership
@@ -171,7 +178,7 @@ impl SegmentBytes<'_> {
                 return None;
             }
         };
-        Some((record.head.kind, head))
+        Some((record.header.kind, header))
     }
 
     /// The sector at `at`; `None` after the end.
@@ -179,21 +186,21 @@ impl SegmentBytes<'_> {
         self.bytes.get(at..at.checked_add(SECTOR)?)
     }
 
-    pub(crate) fn start_of(&self, sector: &[u8], record: &Record) -> Option<BatchHead> {
-        if record.head.kind != RecordKind::Start
-            || record.head.group != self.group
-            || record.body.len() != BATCH_HEAD_LEN
+    pub(crate) fn start_of(&self, sector: &[u8], record: &Record) -> Option<BatchHeader> {
+        if record.header.kind != RecordKind::Start
+            || record.header.group != self.group
+            || record.body.len() != BATCH_HEADER_LEN
         {
             return None;
         }
-        let head = BatchHead::take(&mut &sector[record.body.clone()])?;
-        (head.records_len as usize >= HEAD_LEN + BATCH_HEAD_LEN && head.records > 0).then_some(head)
+        let header = BatchHeader::take(&mut &sector[record.body.clone()])?;
+        (header.records_len as usize >= HEADER_LEN + BATCH_HEADER_LEN && header.records > 0).then_some(header)
     }
 
     pub(crate) fn footer_at(&self, at: usize) -> Option<Footer> {
         let sector = self.sector(at)?;
-        let FoundRecord::Record(record) = record::look(sector, 0, self.seed, at as u64) else { return None };
-        if record.head.kind != RecordKind::Footer || record.head.group != self.group {
+        let Decoded::Record(record) = record::decode(sector, 0, self.seed, at as u64) else { return None };
+        if record.header.kind != RecordKind::Footer || record.header.group != self.group {
             return None;
         }
         Footer::decode(&sector[record.body])
@@ -202,27 +209,27 @@ impl SegmentBytes<'_> {
     fn scan_seal(&self, at: usize, record: &Record) -> Scanned {
         let body = self.bytes.get(at + record.body.start..at + record.body.start + 8);
         match body.and_then(|body| <[u8; 8]>::try_from(body).ok()) {
-            Some(next) if record.head.group == self.group && record.next == SECTOR => {
+            Some(next) if record.header.group == self.group && record.next == SECTOR => {
                 Scanned::Seal(u64::from_le_bytes(next))
             }
             Some(_) | None => Scanned::BrokenBatch(BrokenBatch {
-                case: Case::StartBroken,
+                case: BatchFault::StartBroken,
                 at,
-                what: "the seal is malformed".to_owned(),
+                reason: "the seal is malformed".to_owned(),
             }),
         }
     }
 
     /// Reads the records between the start record and the footer of a batch. Fails unless they match the footer exactly.
     fn records(&self, at: usize, footer_at: usize, footer: &Footer) -> Result<Vec<Item>, BrokenBatch> {
-        let broken = |place, what: &str| {
+        let broken = |place, reason: &str| {
             let lost = zero_sectors(&self.bytes[at..footer_at]) > footer.zero_sectors;
-            let case = if lost { Case::RecordsLost } else { Case::RecordsBroken };
-            BrokenBatch { case, at: place, what: what.to_owned() }
+            let case = if lost { BatchFault::RecordsLost } else { BatchFault::RecordsBroken };
+            BrokenBatch { case, at: place, reason: reason.to_owned() }
         };
-        let records_end = at + footer.head.records_len as usize;
+        let records_end = at + footer.header.records_len as usize;
         let (records, runs) =
-            self.walk(at, records_end, footer.head).map_err(|(place, what)| broken(place, what))?;
+            self.walk(at, records_end, footer.header).map_err(|(place, reason)| broken(place, reason))?;
         if runs != footer.runs {
             return Err(broken(at, "the footer does not match the entries of the batch"));
         }
@@ -238,24 +245,24 @@ impl SegmentBytes<'_> {
         &self,
         at: usize,
         records_end: usize,
-        head: BatchHead,
+        header: BatchHeader,
     ) -> Result<Walked, (usize, &'static str)> {
         let body = &self.bytes[..records_end];
-        // Each record takes at least `HEAD_LEN` bytes. That limits the allocation even if the record count is wrong.
-        let max_records = (head.records_len as usize / HEAD_LEN).min(head.records as usize);
+        // Each record takes at least `HEADER_LEN` bytes. That limits the allocation even if the record count is wrong.
+        let max_records = (header.records_len as usize / HEADER_LEN).min(header.records as usize);
         let mut records: Vec<Item> = Vec::with_capacity(max_records);
         let mut runs: Vec<Run> = Vec::new();
         let mut place = at;
         while place < records_end {
-            match record::look(body, place, self.seed, 0) {
-                FoundRecord::Record(record) => {
+            match record::decode(body, place, self.seed, 0) {
+                Decoded::Record(record) => {
                     let next = record.next;
-                    let kind = record.head.kind;
-                    if record.head.group != self.group {
+                    let kind = record.header.kind;
+                    if record.header.group != self.group {
                         return Err((place, "a record of another group"));
                     }
                     if kind.is_entry() {
-                        count_run(&mut runs, EntryId::new(record.head.term, record.head.index));
+                        count_run(&mut runs, EntryId::new(record.header.term, record.header.index));
                     }
                     if kind.is_entry() || kind.is_repair() || kind == RecordKind::HardState {
                         records.push(Item::Record(place, record));
@@ -264,13 +271,13 @@ impl SegmentBytes<'_> {
                     }
                     place = next;
                 }
-                FoundRecord::Nothing | FoundRecord::CutOff(_) => {
+                Decoded::Nothing | Decoded::Incomplete(_) => {
                     return Err((place, "a record that the footer names is not here"));
                 }
-                FoundRecord::Flawed(what) => return Err((place, what)),
+                Decoded::Invalid(reason) => return Err((place, reason)),
             }
         }
-        if records.len() + 1 != head.records as usize {
+        if records.len() + 1 != header.records as usize {
             return Err((at, "the footer does not match the entries of the batch"));
         }
         Ok((records, runs))

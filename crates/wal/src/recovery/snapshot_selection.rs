@@ -5,7 +5,7 @@ use quorate_raft::snapshot::SnapshotMeta;
 use quorate_raft::types::{EntryId, Index};
 
 use crate::disk::Disk;
-use crate::error::{LogError, Note};
+use crate::error::{LogError, Warning};
 use crate::format::segment::SEGMENT_DIR;
 use crate::log::index::LogIndex;
 use crate::snapshot;
@@ -13,7 +13,7 @@ use crate::snapshot::file::{Origin, SNAPSHOT_DIR, SnapshotFile, SnapshotOptions,
 
 /// The result of the search for the snapshot from which a node starts.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
-pub(crate) struct Meeting {
+pub(crate) struct SnapshotSelection {
     /// The newest intact snapshot that leaves no gap before the log.
     pub(crate) snapshot: Option<SnapshotMeta>,
     /// Whether the snapshot came from a peer and a crash interrupted its install.
@@ -21,22 +21,22 @@ pub(crate) struct Meeting {
     /// The last entry that a lost snapshot is known to have covered. `None` unless the log is compacted and no usable snapshot is left.
     pub(crate) lost: Option<EntryId>,
     /// Snapshots that cannot be used: damaged, or they end before the log begins.
-    aside: Vec<(EntryId, Origin)>,
-    pub(crate) notes: Vec<Note>,
+    unusable: Vec<(EntryId, Origin)>,
+    pub(crate) warnings: Vec<Warning>,
 }
 
-impl Meeting {
-    /// Finds the newest intact snapshot that leaves no gap before the log. Changes nothing. With `damage_kept`, damaged
+impl SnapshotSelection {
+    /// Finds the newest intact snapshot that leaves no gap before the log. Changes nothing. With `allow_damage`, damaged
     /// snapshots are skipped, and it is not an error if no snapshot is left.
     pub(crate) fn find<D: Disk + Clone>(
         disk: &D,
         options: &SnapshotOptions,
         index: &LogIndex,
-        damage_kept: bool,
-    ) -> Result<Meeting, LogError> {
-        let mut meeting = Meeting::default();
+        allow_damage: bool,
+    ) -> Result<SnapshotSelection, LogError> {
+        let mut selection = SnapshotSelection::default();
         let (base, mut covered) = (index.base(), index.base());
-        for last in aside_taken(disk)? {
+        for last in quarantined_local(disk)? {
             check_taken(last, index)?;
             covered = newer(covered, last);
         }
@@ -44,11 +44,11 @@ impl Meeting {
             if origin == Origin::Taken {
                 check_taken(last, index)?;
             }
-            let meta = match whole(disk, options, last, origin) {
+            let meta = match verify(disk, options, last, origin) {
                 Ok(meta) => meta,
-                Err(LogError::Corrupt { file, offset, what }) if damage_kept => {
-                    meeting.notes.push(Note { file, offset, what });
-                    meeting.aside.push((last, origin));
+                Err(LogError::Corrupt { file, offset, reason }) if allow_damage => {
+                    selection.warnings.push(Warning { file, offset, reason });
+                    selection.unusable.push((last, origin));
                     if holds(index, last) {
                         covered = newer(covered, last);
                     }
@@ -57,53 +57,53 @@ impl Meeting {
                 Err(error) => return Err(error),
             };
             if last.index < base.index {
-                let what = format!("the snapshot ends with {last}, but the log begins after {base}");
-                if !damage_kept {
-                    return Err(LogError::corrupt(&file_name(last, origin), 0, what)); // Rule R6 in docs/log-format.md.
+                let reason = format!("the snapshot ends with {last}, but the log begins after {base}");
+                if !allow_damage {
+                    return Err(LogError::corrupt(&file_name(last, origin), 0, reason)); // Rule R6 in docs/log-format.md.
                 }
-                meeting.notes.push(Note { file: file_name(last, origin), offset: 0, what });
-                meeting.aside.push((last, origin));
+                selection.warnings.push(Warning { file: file_name(last, origin), offset: 0, reason });
+                selection.unusable.push((last, origin));
                 continue;
             }
-            meeting.unfinished = !holds(index, last);
-            if meeting.unfinished && (last.index == base.index || !meeting.aside.is_empty()) {
-                let what = format!("the log does not hold {last}, with which this snapshot ends"); // Case D18 in docs/log-format.md.
-                return Err(LogError::corrupt(&file_name(last, origin), 0, what));
+            selection.unfinished = !holds(index, last);
+            if selection.unfinished && (last.index == base.index || !selection.unusable.is_empty()) {
+                let reason = format!("the log does not hold {last}, with which this snapshot ends"); // Case D18 in docs/log-format.md.
+                return Err(LogError::corrupt(&file_name(last, origin), 0, reason));
             }
-            meeting.snapshot = Some(meta);
-            return Ok(meeting);
+            selection.snapshot = Some(meta);
+            return Ok(selection);
         }
         if base.index > Index(0) {
-            let what = format!(
+            let reason = format!(
                 "the log begins after {base}, and the snapshot of the earlier entries is missing or damaged"
             );
-            if !damage_kept {
-                return Err(LogError::corrupt(SNAPSHOT_DIR, 0, what)); // Rule R6 in docs/log-format.md.
+            if !allow_damage {
+                return Err(LogError::corrupt(SNAPSHOT_DIR, 0, reason)); // Rule R6 in docs/log-format.md.
             }
-            meeting.notes.push(Note { file: SNAPSHOT_DIR.to_owned(), offset: 0, what });
-            meeting.lost = Some(covered);
+            selection.warnings.push(Warning { file: SNAPSHOT_DIR.to_owned(), offset: 0, reason });
+            selection.lost = Some(covered);
         }
-        Ok(meeting)
+        Ok(selection)
     }
 
     /// Renames the snapshots that cannot be used, so that no start reads them again. They are kept for an
     /// investigation until a newer snapshot exists. The renames need not be durable: the next start repeats them.
-    pub(crate) fn put_aside<D: Disk>(&self, disk: &D) -> Result<(), LogError> {
-        for (last, origin) in &self.aside {
+    pub(crate) fn quarantine<D: Disk>(&self, disk: &D) -> Result<(), LogError> {
+        for (last, origin) in &self.unusable {
             let name = file_name(*last, *origin);
-            let renamed = disk.rename(&name, &format!("{name}{ASIDE}"));
+            let renamed = disk.rename(&name, &format!("{name}{QUARANTINE_SUFFIX}"));
             renamed.map_err(|error| LogError::io("cannot rename", &name, error))?;
         }
         Ok(())
     }
 }
 
-/// Removes the unusable snapshots (files `*.aside`) that end at or before the entry `newest`. Called when a newer
+/// Removes the unusable snapshots (files `*.quarantined`) that end at or before the entry `newest`. Called when a newer
 /// snapshot is durable.
-pub(crate) fn remove_aside<D: Disk>(disk: &D, newest: EntryId) -> Result<(), LogError> {
-    for (last, origin) in list_aside(disk)? {
+pub(crate) fn remove_quarantined<D: Disk>(disk: &D, newest: EntryId) -> Result<(), LogError> {
+    for (last, origin) in list_quarantined(disk)? {
         if last.index <= newest.index {
-            let name = format!("{}{ASIDE}", file_name(last, origin));
+            let name = format!("{}{QUARANTINE_SUFFIX}", file_name(last, origin));
             disk.remove(&name).map_err(|error| LogError::io("cannot remove", &name, error))?;
         }
     }
@@ -111,7 +111,7 @@ pub(crate) fn remove_aside<D: Disk>(disk: &D, newest: EntryId) -> Result<(), Log
 }
 
 /// Reads and checks a whole snapshot, and returns its metadata.
-fn whole<D: Disk + Clone>(
+fn verify<D: Disk + Clone>(
     disk: &D,
     options: &SnapshotOptions,
     last: EntryId,
@@ -129,11 +129,11 @@ fn check_taken(last: EntryId, index: &LogIndex) -> Result<(), LogError> {
     if last.index < index.base().index || holds(index, last) {
         return Ok(());
     }
-    let what = format!(
+    let reason = format!(
         "the log ends with {} and does not hold {last}, of which this node took a snapshot",
         index.last()
     );
-    Err(LogError::corrupt(SEGMENT_DIR, 0, what))
+    Err(LogError::corrupt(SEGMENT_DIR, 0, reason))
 }
 
 fn holds(index: &LogIndex, id: EntryId) -> bool {
@@ -144,16 +144,16 @@ fn newer(one: EntryId, other: EntryId) -> EntryId {
     if other.index > one.index { other } else { one }
 }
 
-/// The last entry of each unusable snapshot (file `*.aside`) that this node took itself.
-fn aside_taken<D: Disk>(disk: &D) -> Result<Vec<EntryId>, LogError> {
+/// The last entry of each unusable snapshot (file `*.quarantined`) that this node took itself.
+fn quarantined_local<D: Disk>(disk: &D) -> Result<Vec<EntryId>, LogError> {
     let taken = |(last, origin)| (origin == Origin::Taken).then_some(last);
-    Ok(list_aside(disk)?.into_iter().filter_map(taken).collect())
+    Ok(list_quarantined(disk)?.into_iter().filter_map(taken).collect())
 }
 
-fn list_aside<D: Disk>(disk: &D) -> Result<Vec<(EntryId, Origin)>, LogError> {
+fn list_quarantined<D: Disk>(disk: &D) -> Result<Vec<(EntryId, Origin)>, LogError> {
     let names = disk.list(SNAPSHOT_DIR).map_err(|error| LogError::io("cannot list", SNAPSHOT_DIR, error))?;
-    Ok(names.iter().filter_map(|name| snapshot::parse_name(name.strip_suffix(ASIDE)?)).collect())
+    Ok(names.iter().filter_map(|name| snapshot::parse_name(name.strip_suffix(QUARANTINE_SUFFIX)?)).collect())
 }
 
 /// The suffix that is added to the file name of an unusable snapshot.
-const ASIDE: &str = ".aside";
+const QUARANTINE_SUFFIX: &str = ".quarantined";

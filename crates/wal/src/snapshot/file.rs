@@ -18,7 +18,7 @@
 
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 use quorate_raft::level::Level;
-use quorate_raft::snapshot::{LevelTooNew, SnapshotMeta, SnapshotName};
+use quorate_raft::snapshot::{LevelTooNew, SnapshotId, SnapshotMeta};
 use quorate_raft::types::{ClusterId, EntryId, GroupId};
 
 use crate::disk::Disk;
@@ -73,7 +73,7 @@ impl<D: Disk + Clone> SnapshotFile<D> {
     /// Opens the newest snapshot in the directory, if there is one.
     ///
     /// # Errors
-    /// [`LogError::Corrupt`], [`LogError::OtherCluster`] or [`LogError::NewerFormat`] if the header is not valid;
+    /// [`LogError::Corrupt`], [`LogError::ClusterMismatch`] or [`LogError::NewerFormat`] if the header is not valid;
     /// [`LogError::LevelTooNew`]; [`LogError::Io`].
     pub fn newest(disk: &D, options: &SnapshotOptions) -> Result<Option<SnapshotFile<D>>, LogError> {
         let Some((last, origin)) = list(disk)?.pop() else { return Ok(None) };
@@ -121,9 +121,9 @@ impl<D: Disk + Clone> SnapshotFile<D> {
         let header = Header::read(disk, &file, name, &options)?;
         let whole = header.file_bytes();
         if len != whole {
-            let what =
+            let reason =
                 format!("the file has {len} bytes, and the complete backup has {whole}: copy it again");
-            return Err(LogError::corrupt(name, len.min(whole), what));
+            return Err(LogError::corrupt(name, len.min(whole), reason));
         }
         Ok(SnapshotFile { disk: disk.clone(), file, name: name.to_owned(), header, cluster })
     }
@@ -140,11 +140,11 @@ impl<D: Disk + Clone> SnapshotFile<D> {
         let header = Header::read(disk, &file, &name, options)?;
         let len = disk.len(&file).map_err(failed)?;
         if header.meta.last != last || header.file_bytes() != len {
-            let what = format!(
+            let reason = format!(
                 "the snapshot has {len} bytes and ends with {}, which contradicts its header or its name",
                 header.meta.last
             );
-            return Err(LogError::corrupt(&name, len, what));
+            return Err(LogError::corrupt(&name, len, reason));
         }
         Ok(SnapshotFile { disk: disk.clone(), file, name, header, cluster: options.cluster })
     }
@@ -160,7 +160,7 @@ impl<D: Disk + Clone> SnapshotFile<D> {
     }
 
     /// The name that identifies the content of the snapshot: two snapshots with the same name have the same bytes.
-    pub fn name(&self) -> SnapshotName {
+    pub fn name(&self) -> SnapshotId {
         self.header.name()
     }
 
@@ -179,8 +179,8 @@ impl<D: Disk + Clone> SnapshotFile<D> {
         let bytes = read_chunk(&self.disk, &self.file, offset, len)
             .map_err(|error| LogError::io("cannot read", &self.name, error))?;
         if number > 0 && self.header.check_chunk(self.cluster, number, &bytes).is_none() {
-            let what = format!("the checksum of chunk {number} of the snapshot does not match");
-            return Err(LogError::corrupt(&self.name, offset, what));
+            let reason = format!("the checksum of chunk {number} of the snapshot does not match");
+            return Err(LogError::corrupt(&self.name, offset, reason));
         }
         Ok(Some(bytes))
     }
@@ -195,11 +195,11 @@ impl<D: Disk + Clone> SnapshotFile<D> {
             check = chain(check, &chunk);
             number += 1;
         }
-        self.check_chain(check)
+        self.verify_checksum(check)
     }
 
     /// Compares `check` with the checksum in the header of the snapshot file. The caller computes `check` over all data chunks of the file.
-    fn check_chain(&self, check: u32) -> Result<(), LogError> {
+    fn verify_checksum(&self, check: u32) -> Result<(), LogError> {
         if check == self.header.check {
             return Ok(());
         }
@@ -230,10 +230,10 @@ impl<D: Disk + Clone> std::io::Read for SnapshotReader<D> {
                 if let LogError::Io { source, .. } = error { source } else { damaged(error) }
             })?;
             let Some(chunk) = chunk else {
-                return self.file.check_chain(self.check).map(|()| 0).map_err(damaged);
+                return self.file.verify_checksum(self.check).map(|()| 0).map_err(damaged);
             };
             self.check = chain(self.check, &chunk);
-            self.rest = chunk.slice(CHUNK_HEAD_BYTES..);
+            self.rest = chunk.slice(CHUNK_HEADER_BYTES..);
             self.next += 1;
         }
         let len = buffer.len().min(self.rest.len());
@@ -250,11 +250,11 @@ impl Header {
     }
 
     pub(crate) fn file_bytes(&self) -> u64 {
-        u64::from(self.header_len) + self.chunks() * CHUNK_HEAD_BYTES as u64 + self.content_bytes
+        u64::from(self.header_len) + self.chunks() * CHUNK_HEADER_BYTES as u64 + self.content_bytes
     }
 
-    pub(crate) fn name(&self) -> SnapshotName {
-        SnapshotName { last: self.meta.last, bytes: self.file_bytes(), check: self.check }
+    pub(crate) fn name(&self) -> SnapshotId {
+        SnapshotId { last: self.meta.last, bytes: self.file_bytes(), checksum: self.check }
     }
 
     /// The file offset and the length of chunk `number` of the snapshot. The length includes the chunk's length field and checksum.
@@ -267,10 +267,10 @@ impl Header {
             return None;
         }
         let chunk_bytes = u64::from(self.chunk_bytes);
-        let offset = u64::from(self.header_len) + before * (CHUNK_HEAD_BYTES as u64 + chunk_bytes);
+        let offset = u64::from(self.header_len) + before * (CHUNK_HEADER_BYTES as u64 + chunk_bytes);
         let len = chunk_bytes.min(self.content_bytes - before * chunk_bytes);
         let len = usize::try_from(len).expect("a chunk is at most a few MiB");
-        Some((offset, CHUNK_HEAD_BYTES + len))
+        Some((offset, CHUNK_HEADER_BYTES + len))
     }
 
     /// Checks one chunk of the snapshot and returns its payload; `None` if the length or the checksum of the chunk is wrong.
@@ -279,10 +279,10 @@ impl Header {
         if chunk.len() != len || number == 0 {
             return None;
         }
-        let mut head = &chunk[..CHUNK_HEAD_BYTES];
-        let content = chunk.slice(CHUNK_HEAD_BYTES..);
-        let says = (head.get_u32_le() as usize, head.get_u32_le());
-        (says == (content.len(), chunk_check(cluster, self.meta.last, number, &content))).then_some(content)
+        let mut header = &chunk[..CHUNK_HEADER_BYTES];
+        let content = chunk.slice(CHUNK_HEADER_BYTES..);
+        let stored = (header.get_u32_le() as usize, header.get_u32_le());
+        (stored == (content.len(), chunk_check(cluster, self.meta.last, number, &content))).then_some(content)
     }
 
     pub(crate) fn encode(&self, options: &SnapshotOptions) -> Bytes {
@@ -308,7 +308,7 @@ impl Header {
 
     /// Decodes and checks a snapshot header that was received from a peer or read from a file. `name` is the file name for errors.
     pub(crate) fn decode(name: &str, bytes: &Bytes, options: &SnapshotOptions) -> Result<Header, LogError> {
-        let damage = |what: &str| LogError::corrupt(name, 0, what);
+        let damage = |reason: &str| LogError::corrupt(name, 0, reason);
         if bytes.len() < HEADER_FIXED_BYTES + 4 || !bytes.starts_with(MAGIC) {
             return Err(damage("the file does not begin as a snapshot"));
         }
@@ -325,22 +325,22 @@ impl Header {
         let mut cluster = ClusterId([0; 16]);
         fields.copy_to_slice(&mut cluster.0);
         if cluster != options.cluster {
-            return Err(LogError::OtherCluster {
+            return Err(LogError::ClusterMismatch {
                 file: name.to_owned(),
                 found: cluster,
-                wanted: options.cluster,
+                expected: options.cluster,
             });
         }
         let (header_len, chunk_bytes) = (fields.get_u32_le(), fields.get_u32_le());
         let (content_bytes, check) = (fields.get_u64_le(), fields.get_u32_le());
         let meta_len = fields.get_u32_le() as usize;
-        let sound = group == options.group
+        let is_valid = group == options.group
             && bytes.len() <= MAX_HEADER_BYTES
             && header_len as usize == bytes.len()
             && (1..=MAX_CHUNK_BYTES).contains(&(chunk_bytes as usize))
             && content_bytes <= MAX_CONTENT_BYTES
             && meta_len <= fields.len();
-        if !sound {
+        if !is_valid {
             return Err(damage("the header of the snapshot contradicts itself or is another group's"));
         }
         let meta = SnapshotMeta::decode(&mut fields.split_to(meta_len))
@@ -388,7 +388,7 @@ pub(crate) fn chunk_check(cluster: ClusterId, last: EntryId, number: u64, conten
 
 /// Adds the length and the checksum of `chunk` to `check`, the running checksum over all chunks.
 pub(crate) fn chain(check: u32, chunk: &[u8]) -> u32 {
-    crc32c::crc32c_append(check, &chunk[..CHUNK_HEAD_BYTES])
+    crc32c::crc32c_append(check, &chunk[..CHUNK_HEADER_BYTES])
 }
 
 /// Lists the snapshots on the disk, the newest last. If two end with the same entry, the snapshot that was received from a peer comes last.
@@ -425,7 +425,7 @@ pub(crate) const SNAPSHOT_DIR: &str = "snapshot";
 /// The maximum length of one chunk of a snapshot, in bytes. A chunk must fit into one network frame.
 pub const MAX_CHUNK_BYTES: usize = 4 << 20;
 /// The size of the prefix of each snapshot chunk, in bytes: a length field and a checksum.
-pub(crate) const CHUNK_HEAD_BYTES: usize = 8;
+pub(crate) const CHUNK_HEADER_BYTES: usize = 8;
 /// The longest header of a snapshot, in bytes.
 pub(crate) const MAX_HEADER_BYTES: usize = 64 << 10;
 /// The maximum size of the state in a snapshot, in bytes. The limit prevents an overflow when file offsets are computed.

@@ -5,7 +5,7 @@
 use std::io;
 
 use bytes::Bytes;
-use quorate_raft::snapshot::{SnapshotMeta, SnapshotName};
+use quorate_raft::snapshot::{SnapshotId, SnapshotMeta};
 
 use crate::disk::Disk;
 use crate::error::LogError;
@@ -13,7 +13,7 @@ use crate::log::read::read_chunk;
 use crate::snapshot::file::{Header, Origin, SNAPSHOT_DIR, SnapshotOptions, chain, file_name};
 
 /// An incomplete snapshot from a peer. There is at most one.
-pub struct Incoming<D: Disk> {
+pub struct IncomingSnapshot<D: Disk> {
     disk: D,
     file: D::File,
     options: SnapshotOptions,
@@ -23,24 +23,24 @@ pub struct Incoming<D: Disk> {
     check: u32,
 }
 
-impl<D: Disk + Clone> Incoming<D> {
+impl<D: Disk + Clone> IncomingSnapshot<D> {
     /// Begins to receive a snapshot; `first` is its header. Chunks of the same snapshot from an earlier attempt are
     /// kept. Chunks of any other snapshot are removed, so that two snapshots are never mixed.
     ///
     /// # Errors
-    /// [`LogError::Corrupt`], [`LogError::OtherCluster`], [`LogError::NewerFormat`], [`LogError::LevelTooNew`] if
+    /// [`LogError::Corrupt`], [`LogError::ClusterMismatch`], [`LogError::NewerFormat`], [`LogError::LevelTooNew`] if
     /// this node cannot use a snapshot with this header: nothing has changed. [`LogError::Full`]: the chunks of an
     /// earlier attempt are kept. [`LogError::Io`].
-    pub fn begin(disk: &D, options: SnapshotOptions, first: &Bytes) -> Result<Incoming<D>, LogError> {
+    pub fn begin(disk: &D, options: SnapshotOptions, first: &Bytes) -> Result<IncomingSnapshot<D>, LogError> {
         let header = Header::decode(INCOMING_FILE, first, &options)?;
-        let failed = |error| LogError::of_growing("cannot write", INCOMING_FILE, error);
+        let failed = |error| LogError::io_or_full("cannot write", INCOMING_FILE, error);
         match disk.open(INCOMING_FILE) {
             Ok(file) => {
                 let front = read_chunk(disk, &file, 0, first.len()).map_err(failed)?;
                 if front == *first {
                     let mut incoming =
-                        Incoming { disk: disk.clone(), file, options, header, next: 1, check: 0 };
-                    incoming.take_stock(first)?;
+                        IncomingSnapshot { disk: disk.clone(), file, options, header, next: 1, check: 0 };
+                    incoming.resume(first)?;
                     return Ok(incoming);
                 }
                 disk.remove(INCOMING_FILE).map_err(failed)?;
@@ -50,13 +50,13 @@ impl<D: Disk + Clone> Incoming<D> {
         }
         let file = disk.create(INCOMING_FILE).map_err(failed)?;
         disk.write_at(&file, first, 0).map_err(failed)?;
-        Ok(Incoming { disk: disk.clone(), file, options, header, next: 1, check: 0 })
+        Ok(IncomingSnapshot { disk: disk.clone(), file, options, header, next: 1, check: 0 })
     }
 
     /// Resumes a snapshot transfer: keeps the intact chunks at the beginning of the temporary file, and writes them again. The
     /// rewrite is needed after a failed sync, when the page cache may hold bytes that no later sync would write to the disk.
-    fn take_stock(&mut self, first: &Bytes) -> Result<(), LogError> {
-        let failed = |error| LogError::of_growing("cannot write", INCOMING_FILE, error);
+    fn resume(&mut self, first: &Bytes) -> Result<(), LogError> {
+        let failed = |error| LogError::io_or_full("cannot write", INCOMING_FILE, error);
         self.disk.write_at(&self.file, first, 0).map_err(failed)?;
         while let Some((offset, len)) = self.header.place(self.next) {
             let chunk = read_chunk(&self.disk, &self.file, offset, len)
@@ -72,11 +72,11 @@ impl<D: Disk + Clone> Incoming<D> {
     }
 
     /// The identity of the snapshot.
-    pub fn name(&self) -> SnapshotName {
+    pub fn name(&self) -> SnapshotId {
         self.header.name()
     }
 
-    /// The number of the next snapshot chunk to receive; equal to [`Incoming::chunks`] if the snapshot is complete.
+    /// The number of the next snapshot chunk to receive; equal to [`IncomingSnapshot::chunks`] if the snapshot is complete.
     pub fn next(&self) -> u64 {
         self.next
     }
@@ -97,7 +97,7 @@ impl<D: Disk + Clone> Incoming<D> {
         }
         let (offset, _) = self.header.place(number).expect("a chunk that was checked has its place");
         let written = self.disk.write_at(&self.file, chunk, offset);
-        written.map_err(|error| LogError::of_growing("cannot write", INCOMING_FILE, error))?;
+        written.map_err(|error| LogError::io_or_full("cannot write", INCOMING_FILE, error))?;
         self.check = chain(self.check, chunk);
         self.next += 1;
         assert!(self.next <= self.chunks(), "there are no more chunks than the header says");
@@ -115,12 +115,12 @@ impl<D: Disk + Clone> Incoming<D> {
         assert!(self.next == self.chunks(), "a snapshot is finished when all its chunks are there");
         if self.check != self.header.check {
             remove(&self.disk)?;
-            let what = "the chunks of the snapshot do not match its header";
-            return Err(LogError::corrupt(INCOMING_FILE, 0, what));
+            let reason = "the chunks of the snapshot do not match its header";
+            return Err(LogError::corrupt(INCOMING_FILE, 0, reason));
         }
         self.disk
             .sync(&self.file)
-            .map_err(|error| LogError::of_growing("cannot sync", INCOMING_FILE, error))?;
+            .map_err(|error| LogError::io_or_full("cannot sync", INCOMING_FILE, error))?;
         Ok(self.header.meta)
     }
 }
@@ -139,7 +139,7 @@ pub(crate) fn adopt<D: Disk>(disk: &D, meta: &SnapshotMeta) -> Result<(), LogErr
 }
 
 /// Renames a locally written snapshot file to `INCOMING_FILE`. The log can then install the snapshot as if it came from a peer.
-pub(crate) fn take_for_arrived<D: Disk>(disk: &D, meta: &SnapshotMeta) -> Result<(), LogError> {
+pub(crate) fn stage_as_incoming<D: Disk>(disk: &D, meta: &SnapshotMeta) -> Result<(), LogError> {
     let renamed = disk.rename(&file_name(meta.last, Origin::Taken), INCOMING_FILE);
     renamed.map_err(|error| LogError::io("cannot rename", INCOMING_FILE, error))
 }

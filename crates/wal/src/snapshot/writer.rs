@@ -4,13 +4,13 @@
 use std::io;
 
 use bytes::BufMut;
-use quorate_raft::snapshot::{SnapshotMeta, SnapshotName};
+use quorate_raft::snapshot::{SnapshotId, SnapshotMeta};
 
 use crate::disk::Disk;
 use crate::error::LogError;
-use crate::format::segment::BESIDE;
+use crate::format::segment::TMP_SUFFIX;
 use crate::snapshot::file::{
-    CHUNK_HEAD_BYTES, Header, MAX_CHUNK_BYTES, Origin, SNAPSHOT_DIR, SnapshotOptions, chain, chunk_check,
+    CHUNK_HEADER_BYTES, Header, MAX_CHUNK_BYTES, Origin, SNAPSHOT_DIR, SnapshotOptions, chain, chunk_check,
     file_name, header_len,
 };
 
@@ -24,7 +24,7 @@ pub struct SnapshotWriter<D: Disk> {
     chunk: Vec<u8>,
     /// How many chunks of snapshot data have been written to the file.
     chunks: u64,
-    beside: String,
+    tmp_name: String,
 }
 
 impl<D: Disk + Clone> SnapshotWriter<D> {
@@ -43,14 +43,14 @@ impl<D: Disk + Clone> SnapshotWriter<D> {
     ) -> Result<SnapshotWriter<D>, LogError> {
         assert!((1..=MAX_CHUNK_BYTES).contains(&options.chunk_bytes), "a chunk fits into one frame");
         assert!(meta.membership_index <= meta.last.index, "a snapshot covers the membership that it carries");
-        let beside = format!("{}{BESIDE}", file_name(meta.last, Origin::Taken));
-        let failed = |error| failed(&beside, error);
+        let tmp_name = format!("{}{TMP_SUFFIX}", file_name(meta.last, Origin::Taken));
+        let failed = |error| failed(&tmp_name, error);
         for name in disk.list(SNAPSHOT_DIR).map_err(failed)? {
-            if name.ends_with(BESIDE) {
+            if name.ends_with(TMP_SUFFIX) {
                 disk.remove(&format!("{SNAPSHOT_DIR}/{name}")).map_err(failed)?;
             }
         }
-        let file = disk.create(&beside).map_err(failed)?;
+        let file = disk.create(&tmp_name).map_err(failed)?;
         let header = Header {
             header_len: header_len(&meta),
             meta,
@@ -58,9 +58,9 @@ impl<D: Disk + Clone> SnapshotWriter<D> {
             content_bytes: 0,
             check: 0,
         };
-        let mut chunk = Vec::with_capacity(CHUNK_HEAD_BYTES + options.chunk_bytes);
-        chunk.resize(CHUNK_HEAD_BYTES, 0);
-        Ok(SnapshotWriter { disk, file, options, header, chunk, chunks: 0, beside })
+        let mut chunk = Vec::with_capacity(CHUNK_HEADER_BYTES + options.chunk_bytes);
+        chunk.resize(CHUNK_HEADER_BYTES, 0);
+        Ok(SnapshotWriter { disk, file, options, header, chunk, chunks: 0, tmp_name })
     }
 
     /// Makes the snapshot durable under its final name.
@@ -68,11 +68,11 @@ impl<D: Disk + Clone> SnapshotWriter<D> {
     /// # Errors
     /// [`LogError::Full`] if the disk has no space: there is no snapshot, and nothing else has changed.
     /// [`LogError::Io`] is fatal, as for the log.
-    pub fn finish(self) -> Result<SnapshotName, LogError> {
-        let (disk, beside) = (self.disk.clone(), self.beside.clone());
+    pub fn finish(self) -> Result<SnapshotId, LogError> {
+        let (disk, tmp_name) = (self.disk.clone(), self.tmp_name.clone());
         let finished = self.complete();
         if matches!(finished, Err(LogError::Full { .. })) {
-            let _ = disk.remove(&beside);
+            let _ = disk.remove(&tmp_name);
         }
         finished
     }
@@ -82,19 +82,19 @@ impl<D: Disk + Clone> SnapshotWriter<D> {
     /// # Errors
     /// [`LogError::Io`]: the next [`SnapshotWriter::begin`] removes the file.
     pub fn discard(self) -> Result<(), LogError> {
-        self.disk.remove(&self.beside).map_err(|error| LogError::io("cannot remove", &self.beside, error))
+        self.disk.remove(&self.tmp_name).map_err(|error| LogError::io("cannot remove", &self.tmp_name, error))
     }
 
     /// The [`LogError`] for an error that the state machine returned while it wrote its state: [`LogError::Full`] if
     /// the disk has no space.
     pub fn failure(&self, error: io::Error) -> LogError {
-        failed(&self.beside, error)
+        failed(&self.tmp_name, error)
     }
 
-    fn complete(mut self) -> Result<SnapshotName, LogError> {
-        let beside = self.beside.clone();
-        let failed = |error| failed(&beside, error);
-        if self.chunk.len() > CHUNK_HEAD_BYTES {
+    fn complete(mut self) -> Result<SnapshotId, LogError> {
+        let tmp_name = self.tmp_name.clone();
+        let failed = |error| failed(&tmp_name, error);
+        if self.chunk.len() > CHUNK_HEADER_BYTES {
             self.put_chunk().map_err(failed)?;
         }
         assert!(self.chunks == self.header.chunks(), "the chunks hold the whole state");
@@ -102,39 +102,39 @@ impl<D: Disk + Clone> SnapshotWriter<D> {
         self.disk.write_at(&self.file, &header, 0).map_err(failed)?;
         self.disk.sync(&self.file).map_err(failed)?;
         let name = file_name(self.header.meta.last, Origin::Taken);
-        self.disk.rename(&self.beside, &name).map_err(failed)?;
+        self.disk.rename(&self.tmp_name, &name).map_err(failed)?;
         self.disk.sync_dir(SNAPSHOT_DIR).map_err(failed)?;
         Ok(self.header.name())
     }
 
     fn put_chunk(&mut self) -> io::Result<()> {
         let number = self.chunks + 1;
-        let content = &self.chunk[CHUNK_HEAD_BYTES..];
+        let content = &self.chunk[CHUNK_HEADER_BYTES..];
         let len = u32::try_from(content.len()).expect("a chunk is at most a few MiB");
         let check = chunk_check(self.options.cluster, self.header.meta.last, number, content);
-        let mut head = &mut self.chunk[..CHUNK_HEAD_BYTES];
-        head.put_u32_le(len);
-        head.put_u32_le(check);
+        let mut header = &mut self.chunk[..CHUNK_HEADER_BYTES];
+        header.put_u32_le(len);
+        header.put_u32_le(check);
         self.header.content_bytes += u64::from(len);
         let (offset, _) = self.header.place(number).expect("the chunk is counted in the length of the state");
         self.disk.write_at(&self.file, &self.chunk, offset)?;
         self.header.check = chain(self.header.check, &self.chunk);
         self.chunks = number;
-        self.chunk.truncate(CHUNK_HEAD_BYTES);
+        self.chunk.truncate(CHUNK_HEADER_BYTES);
         Ok(())
     }
 }
 
 impl<D: Disk + Clone> io::Write for SnapshotWriter<D> {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
-        let room = CHUNK_HEAD_BYTES + self.options.chunk_bytes - self.chunk.len();
+        let room = CHUNK_HEADER_BYTES + self.options.chunk_bytes - self.chunk.len();
         let len = room.min(bytes.len());
         self.chunk.extend_from_slice(&bytes[..len]);
         if len == room {
             self.put_chunk()?;
         }
         assert!(
-            self.chunk.len() < CHUNK_HEAD_BYTES + self.options.chunk_bytes,
+            self.chunk.len() < CHUNK_HEADER_BYTES + self.options.chunk_bytes,
             "a full chunk is written at once"
         );
         Ok(len)
@@ -146,5 +146,5 @@ impl<D: Disk + Clone> io::Write for SnapshotWriter<D> {
 }
 
 fn failed(name: &str, error: io::Error) -> LogError {
-    LogError::of_growing("cannot write", name, error)
+    LogError::io_or_full("cannot write", name, error)
 }

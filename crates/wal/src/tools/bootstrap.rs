@@ -20,9 +20,9 @@ use quorate_raft::types::{EntryId, GroupId, WriteNumber};
 
 use crate::disk::Disk;
 use crate::error::LogError;
-use crate::log::{Content, Log};
+use crate::log::{Log, WriteRequest};
 use crate::meta::data_dir::DataDir;
-use crate::meta::identity::{self, Wanted};
+use crate::meta::identity::{self, Owner};
 use crate::recovery::open::LogOptions;
 use crate::snapshot::file::{SnapshotFile, SnapshotOptions};
 use crate::snapshot::incoming;
@@ -30,9 +30,9 @@ use crate::snapshot::writer::SnapshotWriter;
 
 /// The data with which the new cluster begins.
 #[derive(Clone, Debug)]
-pub struct Founding {
+pub struct BootstrapPlan {
     /// The id of the new cluster, and its first node.
-    pub owner: Wanted,
+    pub owner: Owner,
     /// The random incarnation of the new directory.
     pub incarnation: u128,
     /// The initial hard state of the new cluster's first node: the term of `entry`, and a vote for itself.
@@ -45,7 +45,7 @@ pub struct Founding {
     pub chunk_bytes: usize,
 }
 
-/// Creates the log of a new cluster in the empty directory `target`. Copies the whole log `source`, appends the membership entry `founding.entry`, and
+/// Creates the log of a new cluster in the empty directory `target`. Copies the whole log `source`, appends the membership entry `plan.entry`, and
 /// makes the result durable. `stored` must be the value that `Log::open` returned together with `source`.
 ///
 /// # Errors
@@ -55,34 +55,34 @@ pub struct Founding {
 /// # Panics
 /// - If `target` is not empty.
 /// - If `source` has lost data.
-/// - If `founding.entry` is not a membership entry.
-/// - If `founding.entry` does not directly follow the last entry of `source`, or does not have a higher term.
-pub fn found<S: Disk + Clone, T: Disk + Clone>(
+/// - If `plan.entry` is not a membership entry.
+/// - If `plan.entry` does not directly follow the last entry of `source`, or does not have a higher term.
+pub fn bootstrap_from_log<S: Disk + Clone, T: Disk + Clone>(
     source: &Log<S>,
     stored: &Stored,
     target: &T,
-    founding: &Founding,
+    plan: &BootstrapPlan,
 ) -> Result<(), LogError> {
     assert!(stored.damaged.is_empty() && stored.snapshot_lost.is_none(), "only a whole log is copied");
-    let mut new = NewLog::create(target, founding)?;
+    let mut new = NewLog::create(target, plan)?;
     if let Some(meta) = &stored.snapshot {
         let cluster = source.options.cluster;
-        let options = SnapshotOptions { cluster, ..founding.snapshot_options() };
+        let options = SnapshotOptions { cluster, ..plan.snapshot_options() };
         let file = SnapshotFile::open(source.disk(), &options, meta.last)?;
         let file = file.expect("the log was opened with this snapshot, and the directory is locked");
         new.install(file, meta)?;
     }
     while new.log.last() < source.last() {
         let from = new.log.last().index.next();
-        let plan = source.plan(from, source.last().index, MAX_COPY_BYTES);
-        let plan = plan.expect("the log holds all between its snapshot and its end");
-        let mut entries = plan.read(source.disk())?;
+        let read_plan = source.plan(from, source.last().index, MAX_COPY_BYTES);
+        let read_plan = read_plan.expect("the log holds all between its snapshot and its end");
+        let mut entries = read_plan.read(source.disk())?;
         for entry in &mut entries {
             if let Payload::Membership(members) = &mut entry.payload {
                 *members = Arc::clone(new.members());
             }
         }
-        new.write(Content { entries: &entries, ..EMPTY })?;
+        new.write(WriteRequest { entries: &entries, ..EMPTY })?;
     }
     assert!(new.log.last() == source.last(), "all that the source holds is there");
     new.finish()
@@ -92,23 +92,23 @@ pub fn found<S: Disk + Clone, T: Disk + Clone>(
 /// The whole backup is checked.
 ///
 /// # Errors
-/// As [`found`].
+/// As [`bootstrap_from_log`].
 ///
 /// # Panics
 /// If the target is not empty, or if the entry is not a membership in a later term directly after the last entry of
 /// the backup.
-pub fn found_from_backup<S: Disk + Clone, T: Disk + Clone>(
+pub fn bootstrap_from_backup<S: Disk + Clone, T: Disk + Clone>(
     backup: SnapshotFile<S>,
     target: &T,
-    founding: &Founding,
+    plan: &BootstrapPlan,
 ) -> Result<(), LogError> {
-    let mut new = NewLog::create(target, founding)?;
+    let mut new = NewLog::create(target, plan)?;
     let meta = backup.meta().clone();
     new.install(backup, &meta)?;
     new.finish()
 }
 
-impl Founding {
+impl BootstrapPlan {
     fn snapshot_options(&self) -> SnapshotOptions {
         let (cluster, chunk_bytes) = (self.owner.cluster, self.chunk_bytes);
         SnapshotOptions { cluster, group: GroupId(0), chunk_bytes, max_level: Level::MAX }
@@ -118,37 +118,35 @@ impl Founding {
 /// The log of the new cluster while it is written.
 struct NewLog<'a, T: Disk> {
     target: &'a T,
-    founding: &'a Founding,
+    plan: &'a BootstrapPlan,
     log: Log<T>,
     /// The sequence number of the last write to `self.log`.
     number: WriteNumber,
 }
 
 impl<'a, T: Disk + Clone> NewLog<'a, T> {
-    fn create(target: &'a T, founding: &'a Founding) -> Result<NewLog<'a, T>, LogError> {
-        let options = LogOptions {
-            segment_bytes: founding.segment_bytes,
-            ..LogOptions::new(founding.owner.cluster, None)
-        };
+    fn create(target: &'a T, plan: &'a BootstrapPlan) -> Result<NewLog<'a, T>, LogError> {
+        let options =
+            LogOptions { segment_bytes: plan.segment_bytes, ..LogOptions::new(plan.owner.cluster, None) };
         let (log, found) = Log::open(DataDir::open(target.clone())?, options)?;
         assert!(
             found.last == EntryId::ZERO && found.snapshot.is_none(),
             "the new cluster begins in an empty directory"
         );
-        Ok(NewLog { target, founding, log, number: WriteNumber(0) })
+        Ok(NewLog { target, plan, log, number: WriteNumber(0) })
     }
 
     /// The members of the new cluster.
     fn members(&self) -> &'a Arc<Membership> {
-        match &self.founding.entry.payload {
+        match &self.plan.entry.payload {
             Payload::Membership(members) => members,
             Payload::Noop | Payload::Command(_) => panic!("the new cluster begins with its members"),
         }
     }
 
-    fn write(&mut self, content: Content<'_>) -> Result<(), LogError> {
+    fn write(&mut self, content: WriteRequest<'_>) -> Result<(), LogError> {
         self.number = WriteNumber(self.number.0 + 1);
-        self.log.write(&[Content { number: self.number, ..content }])
+        self.log.write(&[WriteRequest { number: self.number, ..content }])
     }
 
     /// Copies a snapshot and installs it like one from a peer.
@@ -157,40 +155,40 @@ impl<'a, T: Disk + Clone> NewLog<'a, T> {
         file: SnapshotFile<S>,
         meta: &SnapshotMeta,
     ) -> Result<(), LogError> {
-        let hard_state = self.founding.hard_state;
+        let hard_state = self.plan.hard_state;
         // The term in the copied snapshot must not exceed the term in which the new cluster begins.
         let term = meta.term.min(hard_state.term);
         let meta = &SnapshotMeta { term, membership: Arc::clone(self.members()), ..meta.clone() };
-        let options = self.founding.snapshot_options();
+        let options = self.plan.snapshot_options();
         let mut writer = SnapshotWriter::begin(self.target.clone(), options, meta.clone())?;
         let copied = io::copy(&mut file.into_reader(), &mut writer);
         copied.map_err(|error| {
             let damage = error.downcast::<LogError>();
-            damage.unwrap_or_else(|error| LogError::of_growing("cannot copy", "the snapshot", error))
+            damage.unwrap_or_else(|error| LogError::io_or_full("cannot copy", "the snapshot", error))
         })?;
         writer.finish()?;
-        incoming::take_for_arrived(self.target, meta)?;
-        self.write(Content { hard_state: Some(hard_state), install: Some(meta), ..EMPTY })
+        incoming::stage_as_incoming(self.target, meta)?;
+        self.write(WriteRequest { hard_state: Some(hard_state), install: Some(meta), ..EMPTY })
     }
 
     /// Appends the entry with the new members. Writes the file NODE last, so that no node starts on an incomplete directory.
     fn finish(mut self) -> Result<(), LogError> {
-        let Founding { owner, incarnation, hard_state, entry, .. } = self.founding;
+        let BootstrapPlan { owner, incarnation, hard_state, entry, .. } = self.plan;
         let last = self.log.last();
         assert!(entry.id.index == last.index.next(), "the new members follow all that there is");
         assert!(entry.id.term > last.term, "the new members are of a term that nobody has seen");
         assert!(entry.id.term == hard_state.term, "the term of the node is that of its last entry");
         let entries = std::slice::from_ref(entry);
-        self.write(Content { hard_state: Some(*hard_state), entries, ..EMPTY })?;
+        self.write(WriteRequest { hard_state: Some(*hard_state), entries, ..EMPTY })?;
         self.log.sync()?;
         let founders = [(owner.node, bootstrap::fingerprint(*incarnation))].into();
         let record = ClusterRecord { id: owner.cluster, founders };
-        identity::name_store(self.target, owner.node, &record, *incarnation)
+        identity::write_identity(self.target, owner.node, &record, *incarnation)
     }
 }
 
 /// A write without content.
-const EMPTY: Content<'static> =
-    Content { number: WriteNumber(0), hard_state: None, install: None, repaired: &[], entries: &[] };
+const EMPTY: WriteRequest<'static> =
+    WriteRequest { number: WriteNumber(0), hard_state: None, install: None, repaired: &[], entries: &[] };
 /// The size of the buffer while the log is copied, in bytes.
 const MAX_COPY_BYTES: usize = 4 << 20;

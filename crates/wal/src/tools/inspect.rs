@@ -7,18 +7,18 @@ use quorate_raft::level::Level;
 use quorate_raft::types::{ClusterId, EntryId, GroupId};
 
 use crate::disk::Disk;
-use crate::error::{LogError, Note};
+use crate::error::{LogError, Warning};
 use crate::format::batch::{HARD_STATE_LEN, take_hard_state};
 use crate::format::record::{Record, RecordKind, SECTOR, Seed, is_zero};
 use crate::format::segment::{Position, SEGMENT_DIR, SegmentHeader, segment_name, segment_of_name};
-use crate::meta::closed::{CLOSED_FILE, Closing};
-use crate::meta::identity::{self, NODE_FILE, PEERS_FILE, Wanted};
+use crate::meta::closed::{CLOSED_FILE, ShutdownRecord};
+use crate::meta::identity::{self, NODE_FILE, Owner, PEERS_FILE};
 use crate::meta::manifest::{MANIFEST_FILE, Manifest};
 use crate::recovery::open::list_segments;
-use crate::recovery::replay::{Expected, examine, read_whole};
-use crate::recovery::scan::{Batch, BrokenBatch, Case, Item, Scanned, SegmentBytes};
-use crate::recovery::snapshot_selection::Meeting;
-use crate::recovery::tail::{self, Proven};
+use crate::recovery::replay::{RecoveryOptions, read_whole, replay_segments};
+use crate::recovery::scan::{Batch, BatchFault, BrokenBatch, Item, Scanned, SegmentBytes};
+use crate::recovery::snapshot_selection::SnapshotSelection;
+use crate::recovery::tail::{self, DurablePrefix};
 use crate::snapshot;
 use crate::snapshot::file::{SnapshotFile, SnapshotOptions};
 
@@ -98,30 +98,30 @@ pub fn inspect<D: Disk + Clone>(
     records: bool,
     on_finding: &mut dyn FnMut(&Finding),
 ) -> Result<Totals, LogError> {
-    let mut look = Inspection {
+    let mut inspection = Inspection {
         records,
         on_finding,
         totals: Totals::default(),
         damages: Vec::new(),
         owner: None,
         closed: None,
-        proven: Proven::NOTHING,
+        durable_prefix: DurablePrefix::NOTHING,
     };
-    look.identity(disk)?;
-    let manifest = look.manifest(disk)?;
-    look.closing(disk)?;
+    inspection.identity(disk)?;
+    let manifest = inspection.manifest(disk)?;
+    inspection.shutdown_record(disk)?;
     let names = disk.list(SEGMENT_DIR).unwrap_or_default();
     let mut segments: Vec<u64> = names.iter().filter_map(|name| segment_of_name(name)).collect();
     segments.sort_unstable();
     for segment in &segments {
-        look.segment(disk, *segment, segments.last() == Some(segment))?;
+        inspection.segment(disk, *segment, segments.last() == Some(segment))?;
     }
-    look.snapshots(disk)?;
-    let segments = look.keep(list_segments(disk, manifest.as_ref()))?.unwrap_or_default();
+    inspection.snapshots(disk)?;
+    let segments = inspection.report_error(list_segments(disk, manifest.as_ref()))?.unwrap_or_default();
     if !segments.is_empty() {
-        look.whole(disk, manifest, &segments)?;
+        inspection.check_log(disk, manifest, &segments)?;
     }
-    Ok(look.totals)
+    Ok(inspection.totals)
 }
 
 /// The working state of `inspect` while it checks the files of a data directory for damage.
@@ -132,12 +132,12 @@ struct Inspection<'a> {
     /// The files and offsets of reported damage, so that the check of the whole log does not report them again.
     damages: Vec<(String, u64)>,
     owner: Option<(ClusterId, GroupId)>,
-    closed: Option<Closing>,
-    proven: Proven,
+    closed: Option<ShutdownRecord>,
+    durable_prefix: DurablePrefix,
 }
 
 impl Inspection<'_> {
-    fn say(&mut self, file: &str, offset: u64, state: FindingState, what: String) {
+    fn report(&mut self, file: &str, offset: u64, state: FindingState, what: String) {
         if matches!(state, FindingState::Damaged | FindingState::Repairable) {
             if self.damages.iter().any(|(known, at)| known == file && *at == offset) {
                 return;
@@ -152,22 +152,22 @@ impl Inspection<'_> {
 
     /// Returns the value of `result`. If `result` reports a damaged, foreign or too new file, emits a finding and returns `None`.
     /// Other errors are returned and end the inspection.
-    fn keep<T>(&mut self, result: Result<T, LogError>) -> Result<Option<T>, LogError> {
+    fn report_error<T>(&mut self, result: Result<T, LogError>) -> Result<Option<T>, LogError> {
         match result {
             Ok(found) => Ok(Some(found)),
             Err(error @ LogError::Io { .. }) => Err(error),
-            Err(LogError::Corrupt { file, offset, what }) => {
-                self.say(&file, offset, FindingState::Damaged, what);
+            Err(LogError::Corrupt { file, offset, reason: what }) => {
+                self.report(&file, offset, FindingState::Damaged, what);
                 Ok(None)
             }
-            Err(LogError::OtherCluster { file, found, .. }) => {
-                self.say(&file, 0, FindingState::Damaged, format!("belongs to another cluster, {found}"));
+            Err(LogError::ClusterMismatch { file, found, .. }) => {
+                self.report(&file, 0, FindingState::Damaged, format!("belongs to another cluster, {found}"));
                 Ok(None)
             }
             Err(LogError::NewerFormat { file, found, .. }) => {
                 self.totals.newer += 1;
                 let what = format!("has the newer format {found}: look at it with a newer version");
-                self.say(&file, 0, FindingState::Newer, what);
+                self.report(&file, 0, FindingState::Newer, what);
                 Ok(None)
             }
             Err(error) => Err(error),
@@ -176,25 +176,25 @@ impl Inspection<'_> {
 
     /// Reports the node and the cluster to which the data directory belongs, and the number of known peers.
     fn identity<D: Disk + Clone>(&mut self, disk: &D) -> Result<(), LogError> {
-        match self.keep(identity::owner_of(disk))? {
-            Some(Some(Wanted { cluster, node })) => {
+        match self.report_error(identity::owner_of(disk))? {
+            Some(Some(Owner { cluster, node })) => {
                 let what = format!("node {node} of cluster {cluster}");
-                self.say(NODE_FILE, 0, FindingState::Good, what);
+                self.report(NODE_FILE, 0, FindingState::Good, what);
             }
             Some(None) => {
                 let what = "the file is missing: the id and the incarnation of the node are lost";
-                self.say(NODE_FILE, 0, FindingState::Damaged, what.to_owned());
+                self.report(NODE_FILE, 0, FindingState::Damaged, what.to_owned());
             }
             None => {}
         }
-        match self.keep(identity::peers_body(disk))? {
+        match self.report_error(identity::peers_body(disk))? {
             Some(Some(peers)) => {
                 let what = format!("{} peers met", peers.len() / identity::PEER_LEN);
-                self.say(PEERS_FILE, 0, FindingState::Good, what);
+                self.report(PEERS_FILE, 0, FindingState::Good, what);
             }
             Some(None) => {
                 let what = "the file is missing: the known incarnations of the peers are lost";
-                self.say(PEERS_FILE, 0, FindingState::Damaged, what.to_owned());
+                self.report(PEERS_FILE, 0, FindingState::Damaged, what.to_owned());
             }
             None => {}
         }
@@ -202,25 +202,25 @@ impl Inspection<'_> {
     }
 
     fn manifest<D: Disk>(&mut self, disk: &D) -> Result<Option<Manifest>, LogError> {
-        let found = self.keep(Manifest::read_any(disk))?;
+        let found = self.report_error(Manifest::read_any(disk))?;
         if let Some(Some(manifest)) = found {
             let what = format!(
                 "the log of cluster {}, from segment {} on",
                 manifest.cluster, manifest.first_segment
             );
-            self.say(MANIFEST_FILE, 0, FindingState::Good, what);
+            self.report(MANIFEST_FILE, 0, FindingState::Good, what);
             self.owner = Some((manifest.cluster, manifest.group));
         } else if found.is_some() {
-            self.say(MANIFEST_FILE, 0, FindingState::Damaged, "the file is missing".to_owned());
+            self.report(MANIFEST_FILE, 0, FindingState::Damaged, "the file is missing".to_owned());
         }
         Ok(found.flatten())
     }
 
     /// Reports where the log ended at the last clean shutdown, according to the file CLOSED.
-    fn closing<D: Disk>(&mut self, disk: &D) -> Result<(), LogError> {
-        let (found, flaw) = self.keep(Closing::read(disk))?.flatten().unzip();
-        if let Some(Note { file, offset, what }) = flaw.flatten() {
-            self.say(&file, offset, FindingState::Repairable, what);
+    fn shutdown_record<D: Disk>(&mut self, disk: &D) -> Result<(), LogError> {
+        let (found, warning) = self.report_error(ShutdownRecord::read(disk))?.flatten().unzip();
+        if let Some(Warning { file, offset, reason: what }) = warning.flatten() {
+            self.report(&file, offset, FindingState::Repairable, what);
         }
         if let Some(closed) = found {
             let what = format!(
@@ -230,15 +230,16 @@ impl Inspection<'_> {
                 closed.end.offset,
                 closed.last
             );
-            self.say(CLOSED_FILE, 0, FindingState::Good, what);
+            self.report(CLOSED_FILE, 0, FindingState::Good, what);
         }
         self.closed = found;
-        self.proven = self.keep(Proven::read(disk, found))?.unwrap_or(Proven::NOTHING);
+        self.durable_prefix =
+            self.report_error(DurablePrefix::read(disk, found))?.unwrap_or(DurablePrefix::NOTHING);
         Ok(())
     }
 
     /// Checks the log and the snapshots together, as a starting node does, and reports the findings.
-    fn whole<D: Disk + Clone>(
+    fn check_log<D: Disk + Clone>(
         &mut self,
         disk: &D,
         manifest: Option<Manifest>,
@@ -246,35 +247,45 @@ impl Inspection<'_> {
     ) -> Result<(), LogError> {
         let Some((cluster, group)) = self.owner else { return Ok(()) };
         let base = manifest.map_or(EntryId::ZERO, |manifest| manifest.base);
-        let (closed, proven) = (self.closed, self.proven);
-        let expected =
-            Expected { cluster, group, max_window_bytes: 0, base, closed, proven, damage_kept: true };
-        let Some(examined) = self.keep(examine(disk, expected, segments))? else { return Ok(()) };
+        let (closed, durable_prefix) = (self.closed, self.durable_prefix);
+        let expected = RecoveryOptions {
+            cluster,
+            group,
+            max_window_bytes: 0,
+            base,
+            closed,
+            durable_prefix,
+            allow_damage: true,
+        };
+        let Some(recovered) = self.report_error(replay_segments(disk, expected, segments))? else {
+            return Ok(());
+        };
         if let Some(closed) = closed {
-            self.keep(closed.check(&examined.closing(expected)))?;
+            self.report_error(closed.check(&recovered.shutdown_record(expected)))?;
         }
-        let index = &examined.replay.index;
+        let index = &recovered.replay.index;
         let snapshots = SnapshotOptions { cluster, group, chunk_bytes: 1, max_level: Level::MAX };
-        let meeting = self.keep(Meeting::find(disk, &snapshots, index, true))?.unwrap_or_default();
-        for note in examined.replay.notes.iter().chain(&meeting.notes) {
-            self.say(&note.file, note.offset, FindingState::Repairable, note.what.clone());
+        let selection =
+            self.report_error(SnapshotSelection::find(disk, &snapshots, index, true))?.unwrap_or_default();
+        for note in recovered.replay.warnings.iter().chain(&selection.warnings) {
+            self.report(&note.file, note.offset, FindingState::Repairable, note.reason.clone());
         }
-        let covered = meeting.snapshot.map_or(base.index, |meta| meta.last.index);
-        let file = segment_name(examined.end.segment);
+        let covered = selection.snapshot.map_or(base.index, |meta| meta.last.index);
+        let file = segment_name(recovered.end.segment);
         for id in index.damaged().filter(|id| id.index > covered) {
             self.totals.lost_entries += 1;
             let what = format!("entry {id} is lost here: a peer may still have its bytes");
-            // Each lost entry needs its own finding. So do not use the method `say`, which reports each file and offset only once.
+            // Each lost entry needs its own finding. So do not use the method `report`, which reports each file and offset only once.
             let state = FindingState::Repairable;
             (self.on_finding)(&Finding { file: SEGMENT_DIR.to_owned(), offset: 0, what, state });
         }
-        let hard_state = show_hard_state(examined.replay.hard_state);
+        let hard_state = show_hard_state(recovered.replay.hard_state);
         let what = format!("the log ends: last entry {}, {hard_state}", index.last());
-        self.say(&file, examined.end.offset, FindingState::Good, what);
+        self.report(&file, recovered.end.offset, FindingState::Good, what);
         Ok(())
     }
 
-    /// Reads and checks each snapshot completely. If a snapshot is damaged, the method `whole` decides later whether the node can still start.
+    /// Reads and checks each snapshot completely. If a snapshot is damaged, the method `check_log` decides later whether the node can still start.
     fn snapshots<D: Disk + Clone>(&mut self, disk: &D) -> Result<(), LogError> {
         let Some((cluster, group)) = self.owner else { return Ok(()) };
         let options = SnapshotOptions { cluster, group, chunk_bytes: 1, max_level: Level::MAX };
@@ -284,34 +295,34 @@ impl Inspection<'_> {
             let checked = found.and_then(|found| found.check().map(|()| found));
             let found = match checked {
                 Ok(found) => found,
-                Err(LogError::Corrupt { offset, what, .. }) => {
-                    self.say(&name, offset, FindingState::Repairable, what);
+                Err(LogError::Corrupt { offset, reason: what, .. }) => {
+                    self.report(&name, offset, FindingState::Repairable, what);
                     continue;
                 }
                 Err(error) => {
-                    self.keep::<()>(Err(error))?;
+                    self.report_error::<()>(Err(error))?;
                     continue;
                 }
             };
             self.totals.snapshots += 1;
             let (bytes, chunks) = (found.name().bytes, found.chunks() - 1);
             let level = found.meta().level;
-            self.totals.level = self.totals.level.or_higher(level);
+            self.totals.level = self.totals.level.pointwise_max(level);
             let what = format!(
                 "a snapshot up to entry {last}: {bytes} bytes, its state in {chunks} chunks, feature level {level}"
             );
-            self.say(&name, 0, FindingState::Good, what);
+            self.report(&name, 0, FindingState::Good, what);
         }
         Ok(())
     }
 
     fn segment<D: Disk>(&mut self, disk: &D, segment: u64, is_last: bool) -> Result<(), LogError> {
         let file = segment_name(segment);
-        let Some(bytes) = self.keep(read_whole(disk, &file))? else { return Ok(()) };
+        let Some(bytes) = self.report_error(read_whole(disk, &file))? else { return Ok(()) };
         self.totals.segments += 1;
         let header = bytes.first_chunk::<SECTOR>().map(|sector| SegmentHeader::decode(&file, sector));
         let Some(header) = header else {
-            self.say(
+            self.report(
                 &file,
                 0,
                 FindingState::Damaged,
@@ -319,13 +330,13 @@ impl Inspection<'_> {
             );
             return Ok(());
         };
-        let Some(header) = self.keep(header)? else { return Ok(()) };
+        let Some(header) = self.report_error(header)? else { return Ok(()) };
         let hard_state = show_hard_state(header.hard_state);
         let what = format!(
             "segment {} of cluster {}, {} bytes, after entry {}, from batch {} on, {hard_state}",
             header.segment, header.cluster, header.len, header.previous, header.batch
         );
-        self.say(&file, 0, FindingState::Good, what);
+        self.report(&file, 0, FindingState::Good, what);
         self.owner = self.owner.or(Some((header.cluster, header.group)));
         let seed = Seed::new(header.cluster, segment);
         self.batches(
@@ -345,11 +356,11 @@ impl Inspection<'_> {
                 }
                 Scanned::Seal(next) => {
                     let what = format!("the log goes on in {}", segment_name(next));
-                    return self.say(segment.file, at as u64, FindingState::Good, what);
+                    return self.report(segment.file, at as u64, FindingState::Good, what);
                 }
                 Scanned::BrokenBatch(broken) => {
                     let nothing =
-                        broken.case == Case::NoStart && is_zero(segment.bytes.get(at..).unwrap_or(&[]));
+                        broken.case == BatchFault::NoStart && is_zero(segment.bytes.get(at..).unwrap_or(&[]));
                     if nothing {
                         return;
                     }
@@ -376,22 +387,22 @@ impl Inspection<'_> {
             // At the last clean shutdown, the log ended at this offset. Any stray bytes after it are reported later, by the check of the whole log.
             return None;
         }
-        if is_last && tail::judge(segment, at, broken, self.proven).is_ok() {
-            let what = format!("{}; the next start truncates the log here", broken.what);
-            self.say(segment.file, at as u64, FindingState::Torn, what);
+        if is_last && tail::classify(segment, at, broken, self.durable_prefix).is_ok() {
+            let what = format!("{}; the next start truncates the log here", broken.reason);
+            self.report(segment.file, at as u64, FindingState::Torn, what);
             return None;
         }
         if let Some(batch) = segment.salvage(at, broken) {
-            for (place, what) in &batch.flaws {
-                self.say(segment.file, *place as u64, FindingState::Repairable, what.clone());
+            for (place, what) in &batch.defects {
+                self.report(segment.file, *place as u64, FindingState::Repairable, what.clone());
             }
             self.batch(segment, at, &batch);
             return Some(batch.end);
         }
-        self.say(segment.file, broken.at as u64, FindingState::Damaged, broken.what.clone());
+        self.report(segment.file, broken.at as u64, FindingState::Damaged, broken.reason.clone());
         // Skip the damaged batch: search for the next intact batch, or for the end marker of the segment.
-        let behind = (at + SECTOR..segment.bytes.len()).step_by(SECTOR);
-        behind.into_iter().find(|at| matches!(segment.scan(*at), Scanned::Batch(_) | Scanned::Seal(_)))
+        let later = (at + SECTOR..segment.bytes.len()).step_by(SECTOR);
+        later.into_iter().find(|at| matches!(segment.scan(*at), Scanned::Batch(_) | Scanned::Seal(_)))
     }
 
     fn batch(&mut self, segment: &SegmentBytes<'_>, at: usize, batch: &Batch) {
@@ -405,23 +416,23 @@ impl Inspection<'_> {
             .collect();
         let what = format!(
             "batch {}, {} bytes, entries [{}], all before {}:{} durable",
-            batch.head.number,
+            batch.header.number,
             batch.end - at,
             runs.join(", "),
-            segment_name(batch.head.durable.segment),
-            batch.head.durable.offset
+            segment_name(batch.header.durable.segment),
+            batch.header.durable.offset
         );
-        self.say(segment.file, at as u64, FindingState::Good, what);
+        self.report(segment.file, at as u64, FindingState::Good, what);
         for item in &batch.items {
             let Item::Record(place, record) = item else { continue };
             let body = segment.bytes.get(record.body.clone()).unwrap_or(&[]);
-            if record.head.kind == RecordKind::HardState {
+            if record.header.kind == RecordKind::HardState {
                 self.totals.hard_states += 1;
             } else {
                 self.totals.entries += 1;
             }
             if self.records {
-                self.say(segment.file, *place as u64, FindingState::Good, show_record(record, body));
+                self.report(segment.file, *place as u64, FindingState::Good, show_record(record, body));
             }
         }
     }
@@ -429,8 +440,8 @@ impl Inspection<'_> {
 
 /// Describes a record. Never shows its payload, only length and checksum.
 fn show_record(record: &Record, mut body: &[u8]) -> String {
-    let (id, len) = (EntryId::new(record.head.term, record.head.index), body.len());
-    let kind = match record.head.kind {
+    let (id, len) = (EntryId::new(record.header.term, record.header.index), body.len());
+    let kind = match record.header.kind {
         RecordKind::HardState if len == HARD_STATE_LEN => {
             let hard_state = take_hard_state(&mut body).map(show_hard_state);
             return format!("hard state {}", hard_state.as_deref().unwrap_or("out of range"));
@@ -445,11 +456,11 @@ fn show_record(record: &Record, mut body: &[u8]) -> String {
         RecordKind::Start | RecordKind::Footer | RecordKind::Seal => "frame",
     };
     let checksum = crc32c::crc32c(body);
-    format!("{kind} {id}, {len} bytes, crc32c {checksum:08x}, timestamp {} ms", record.head.timestamp_ms)
+    format!("{kind} {id}, {len} bytes, crc32c {checksum:08x}, timestamp {} ms", record.header.timestamp_ms)
 }
 
-fn show_hard_state(HardState { term, vote, behind }: HardState) -> String {
+fn show_hard_state(HardState { term, vote, rolled_back }: HardState) -> String {
     let vote = vote.map_or_else(|| "none".to_owned(), |node| node.to_string());
-    let behind = if behind { ", behind: its directory is an older copy" } else { "" };
-    format!("{term}, vote {vote}{behind}")
+    let rolled_back = if rolled_back { ", behind: its directory is an older copy" } else { "" };
+    format!("{term}, vote {vote}{rolled_back}")
 }

@@ -11,8 +11,8 @@ use quorate_sim::disk::{Fault, SimDisk};
 use quorate_sim::rng::Rng;
 use quorate_wal::disk::Disk;
 use quorate_wal::{
-    DataDir, Founding, GivenUp, Identity, Log, LogError, LogOptions, Overlay, SnapshotFile, SnapshotOptions,
-    Wanted, found, owner_of,
+    BootstrapPlan, DataDir, Identity, Log, LogError, LogOptions, Overlay, Owner, SnapshotFile,
+    SnapshotOptions, Tombstone, bootstrap_from_log, owner_of,
 };
 
 use crate::support::fixtures::{
@@ -20,8 +20,8 @@ use crate::support::fixtures::{
 };
 
 pub(crate) const NEW: ClusterId = ClusterId(*b"the cluster then");
-const OLD: Wanted = Wanted { cluster: CLUSTER, node: NodeId::new(2) };
-const FOUNDER: Wanted = Wanted { cluster: NEW, node: NodeId::new(2) };
+const OLD: Owner = Owner { cluster: CLUSTER, node: NodeId::new(2) };
+const FOUNDER: Owner = Owner { cluster: NEW, node: NodeId::new(2) };
 
 /// Creates the data directory of node 2, with 60 entries in three terms and a torn tail. If `snapshot` is true, a snapshot covers
 /// the first 30 entries and the log is compacted.
@@ -50,15 +50,15 @@ fn look(disk: &SimDisk) -> Result<(Log<Overlay<SimDisk>>, Stored), LogError> {
     Log::open(DataDir::open(Overlay::new(disk.clone()))?, LogOptions::new(CLUSTER, None))
 }
 
-fn founding(stored: &Stored) -> Founding {
+fn founding(stored: &Stored) -> BootstrapPlan {
     founding_after(stored.last)
 }
 
 /// The parameters for creating a new one-node cluster from an old log or a backup. `last` is the last old entry; the new membership entry follows it.
-pub(crate) fn founding_after(last: EntryId) -> Founding {
+pub(crate) fn founding_after(last: EntryId) -> BootstrapPlan {
     let id = EntryId { term: Term(9), index: last.index.next() };
-    let members = Membership { id_given: 3, ..Membership::of_voters([FOUNDER.node]) };
-    Founding {
+    let members = Membership { max_used_id: 3, ..Membership::from_voters([FOUNDER.node]) };
+    BootstrapPlan {
         owner: FOUNDER,
         incarnation: 99,
         hard_state: vote(9, 2),
@@ -104,7 +104,7 @@ fn the_new_log_holds_all_that_the_old_one_held_and_then_its_new_members() {
         // Simulate a hostile member that raised the term of the old cluster to a huge value. The new cluster must not inherit that term. Known bug Q07.
         stored.snapshot = stored.snapshot.map(|meta| SnapshotMeta { term: Term(1 << 61), ..meta });
         let new = SimDisk::new(Rng::new(8));
-        found(&source, &stored, &new, &founding(&stored)).unwrap();
+        bootstrap_from_log(&source, &stored, &new, &founding(&stored)).unwrap();
         let held = entries(&source);
         drop(source);
         let after: Vec<_> = old.names().iter().map(|name| (name.clone(), old.contents(name))).collect();
@@ -115,7 +115,7 @@ fn the_new_log_holds_all_that_the_old_one_held_and_then_its_new_members() {
         assert_eq!(found.hard_state, vote(9, 2));
         assert_eq!(found.last, EntryId { term: Term(9), index: stored.last.index.next() });
         let (_, members) = found.memberships.last().unwrap();
-        assert_eq!((members.voters.len(), members.id_last()), (1, 3), "alone, and no id comes again");
+        assert_eq!((members.voters.len(), members.highest_id()), (1, 3), "alone, and no id comes again");
         let options = LogOptions { segment_bytes: 4096, ..LogOptions::new(NEW, None) };
         let (log, _) = Log::open(DataDir::open(new.clone()).unwrap(), options).unwrap();
         let copied = entries(&log);
@@ -148,14 +148,14 @@ fn a_crash_at_any_point_leaves_a_whole_new_directory_or_one_on_which_no_node_sta
         let (source, stored) = look(&old).unwrap();
         let founding = founding(&stored);
         let disk = SimDisk::new(Rng::new(1));
-        found(&source, &stored, &disk, &founding).unwrap();
+        bootstrap_from_log(&source, &stored, &disk, &founding).unwrap();
         let (total, mut whole) = (disk.operations(), 0);
         assert!(total > 30, "too little is written: {total}");
         for stop_after in 0..=total {
             for way in 0..4 {
                 let disk = SimDisk::new(Rng::new(stop_after * 4 + way));
                 disk.crash_after(stop_after);
-                let written = found(&source, &stored, &disk, &founding);
+                let written = bootstrap_from_log(&source, &stored, &disk, &founding);
                 assert_eq!(written.is_ok(), stop_after >= total, "{stop_after}: {written:?}");
                 match way {
                     0 => disk.crash_losing_all(),
@@ -186,7 +186,7 @@ fn a_disk_that_fails_or_is_full_makes_no_cluster() {
         for skipped in 0..3 {
             let disk = SimDisk::new(Rng::new(skipped));
             disk.inject(fault, skipped);
-            let written = found(&source, &stored, &disk, &founding(&stored));
+            let written = bootstrap_from_log(&source, &stored, &disk, &founding(&stored));
             let troubled = written.is_err();
             assert!(troubled || fault == Fault::Full, "{fault:?} {skipped}");
             disk.heal();
@@ -205,7 +205,7 @@ fn damage_of_the_survivor_is_found_while_it_is_copied() {
     bytes[last] ^= 1;
     old.write_at(&old.open(&name).unwrap(), &bytes, 0).unwrap();
     let new = SimDisk::new(Rng::new(8));
-    let refused = found(&source, &stored, &new, &founding(&stored));
+    let refused = bootstrap_from_log(&source, &stored, &new, &founding(&stored));
     assert!(matches!(refused, Err(LogError::Corrupt { .. })), "{refused:?}");
     assert_eq!(owner_of(&new).unwrap(), None);
 }
@@ -213,14 +213,14 @@ fn damage_of_the_survivor_is_found_while_it_is_copied() {
 #[test]
 fn no_node_starts_on_a_directory_that_was_given_up() {
     let disk = survivor(false);
-    let mark = GivenUp { cluster: NEW, founder: FOUNDER.node, token: "recovered-1".to_owned() };
-    assert_eq!(GivenUp::read(&disk).unwrap(), None);
+    let mark = Tombstone { cluster: NEW, founder: FOUNDER.node, token: "recovered-1".to_owned() };
+    assert_eq!(Tombstone::read(&disk).unwrap(), None);
     mark.write(&disk).unwrap();
     disk.crash_losing_all();
-    assert_eq!(GivenUp::read(&disk).unwrap(), Some(mark));
+    assert_eq!(Tombstone::read(&disk).unwrap(), Some(mark));
     let dir = DataDir::open(disk.clone()).unwrap();
     let refused = Identity::open_or_create(&dir, OLD, 1).unwrap_err();
-    assert!(matches!(refused, LogError::GivenUp { by: NEW }), "{refused}");
+    assert!(matches!(refused, LogError::Tombstoned { by: NEW }), "{refused}");
     assert!(refused.to_string().contains("--join"), "{refused}");
     drop(dir);
     assert!(look(&disk).is_ok(), "what it holds can still be seen");

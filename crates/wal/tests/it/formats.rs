@@ -7,7 +7,7 @@ use quorate_raft::stored::Stored;
 use quorate_raft::types::{EntryId, NodeId};
 use quorate_sim::disk::SimDisk;
 use quorate_sim::rng::Rng;
-use quorate_wal::{DataDir, Identity, Wanted};
+use quorate_wal::{DataDir, Identity, Owner};
 
 use crate::support::fixtures::{
     CLUSTER, START, command, commands, covers, newest, open, persist, state, take, vote,
@@ -32,7 +32,7 @@ fn golden(name: &str) -> PathBuf {
 fn written() -> SimDisk {
     let disk = SimDisk::new(Rng::new(1));
     let dir = DataDir::open(disk.clone()).unwrap();
-    let wanted = Wanted { cluster: CLUSTER, node: NodeId::new(3) };
+    let wanted = Owner { cluster: CLUSTER, node: NodeId::new(3) };
     let (mut identity, _) =
         Identity::open_or_create(&dir, wanted, 0x1234_5678_9abc_def0_0fed_cba9_8765_4321).unwrap();
     drop(dir);
@@ -49,7 +49,7 @@ fn written() -> SimDisk {
 
 fn stored_on(disk: &SimDisk) -> Stored {
     let dir = DataDir::open(disk.clone()).unwrap();
-    let wanted = Wanted { cluster: CLUSTER, node: NodeId::new(3) };
+    let wanted = Owner { cluster: CLUSTER, node: NodeId::new(3) };
     let (identity, created) = Identity::open_or_create(&dir, wanted, 1).unwrap();
     assert!(!created && identity.incarnation() == 0x1234_5678_9abc_def0_0fed_cba9_8765_4321);
     assert_eq!(identity.known_incarnation(NodeId::new(2)), Some(22));
@@ -76,7 +76,7 @@ fn a_directory_of_format_0_opens_and_is_written_the_same() {
     assert!(names.iter().all(|name| FILES.contains(&name.as_str()) || name == "LOCK"), "{names:?}");
     let stored = stored_on(&old);
     let snapshot = Some(covers(EntryId::new(1, 4)));
-    assert_eq!(stored, Stored { snapshot, ..Stored::of_entries(vote(2, 0), stored.tail.clone()) });
+    assert_eq!(stored, Stored { snapshot, ..Stored::from_entries(vote(2, 0), stored.tail.clone()) });
     let entries = [commands(1, 2..=3), vec![command(1, 4, 600)], commands(2, 5..=6)].concat();
     assert_eq!(stored.tail[1..], entries);
     assert_eq!(newest(&old), Some((EntryId::new(1, 4), state(EntryId::new(1, 4), 1000))));

@@ -23,7 +23,7 @@ fn what_was_synced_is_there_after_a_restart() {
     }
     drop(log);
     let (log, stored) = open(&disk, 64 << 10).unwrap();
-    assert_eq!(stored, Stored::of_entries(vote(200, 3), entries.clone()));
+    assert_eq!(stored, Stored::from_entries(vote(200, 3), entries.clone()));
     let plan = log.plan(Index(100), Index(300), 50_000).unwrap();
     let read = plan.read(&disk).unwrap();
     assert_eq!(read, entries[99..99 + read.len()]);

@@ -14,7 +14,9 @@ use quorate_replica::effect::{ApplyBatch, FetchPurpose, ProposalResponse};
 use quorate_replica::input::{Input, Ticket};
 use quorate_replica::state_machine::StateMachine;
 use quorate_replica::wire::PeerMessage;
-use quorate_wal::{Content, Log, LogError, ReadPlan, RealDisk, SnapshotFile, SnapshotOptions, Spare};
+use quorate_wal::{
+    Log, LogError, PreallocatedSegment, ReadPlan, RealDisk, SnapshotFile, SnapshotOptions, WriteRequest,
+};
 use tokio::sync::{mpsc, oneshot};
 
 use crate::error::{NodeError, failed, not_restored};
@@ -97,7 +99,7 @@ pub(crate) struct LogWorker {
     /// Sends requests to the thread that prepares empty files for the next log segments (`SpareWorker`). Each request is the length of the file.
     pub(crate) spare_jobs: mpsc::Sender<u64>,
     /// Receives empty files for the next log segments from the thread that prepares them (`SpareWorker`). `None` means that the disk had no space for the file.
-    pub(crate) spares: mpsc::Receiver<Option<Spare<File>>>,
+    pub(crate) spares: mpsc::Receiver<Option<PreallocatedSegment<File>>>,
     pub(crate) peers: Arc<Peers>,
     pub(crate) inbox: mpsc::Sender<Mail>,
     pub(crate) metrics: Arc<Metrics>,
@@ -114,7 +116,7 @@ impl LogWorker {
             while let Some(job) = next {
                 match job {
                     LogJob::Write(write) => {
-                        self.refuses &= !write.after_refusal;
+                        self.refuses &= !write.after_disk_full;
                         // The core sent this write before it learned that the disk is full. It will send the write
                         // again.
                         if !self.refuses {
@@ -158,7 +160,7 @@ impl LogWorker {
         if writes.is_empty() {
             return Ok(());
         }
-        let contents: Vec<Content<'_>> = writes.iter().map(Content::from).collect();
+        let contents: Vec<WriteRequest<'_>> = writes.iter().map(WriteRequest::from).collect();
         let before = self.log.written_bytes();
         let full = match self.log.write(&contents) {
             Err(error @ LogError::Full { .. }) => Some(error),
@@ -200,7 +202,7 @@ impl LogWorker {
         if let (Some(error), Some(from)) = (full, refused) {
             tracing::debug!(%error, "the disk has no space for a write");
             self.refuses = true;
-            report(&self.inbox, Mail::Done(Input::NoRoom { from }));
+            report(&self.inbox, Mail::Done(Input::DiskFull { from }));
         }
         Ok(())
     }
@@ -209,9 +211,9 @@ impl LogWorker {
     /// requests another file if the log needs one.
     fn prepare_next_segment(&mut self) -> Result<(), NodeError> {
         if let Ok(spare) = self.spares.try_recv() {
-            self.log.take_spare(spare);
+            self.log.set_preallocated(spare);
         }
-        match self.log.wants_spare() {
+        match self.log.preallocation_due() {
             Some(len) => self.spare_jobs.try_send(len).map_err(|_| NodeError::Ended { part: "spare" }),
             None => Ok(()),
         }
@@ -265,14 +267,14 @@ impl ReaderWorker {
 pub(crate) struct SpareWorker {
     pub(crate) disk: RealDisk,
     pub(crate) jobs: mpsc::Receiver<u64>,
-    pub(crate) spares: mpsc::Sender<Option<Spare<File>>>,
+    pub(crate) spares: mpsc::Sender<Option<PreallocatedSegment<File>>>,
 }
 
 impl SpareWorker {
     /// Runs until the log thread has ended.
     pub(crate) fn run(mut self) -> Result<(), NodeError> {
         while let Some(len) = self.jobs.blocking_recv() {
-            let spare = match Spare::prepare(&self.disk, len) {
+            let spare = match PreallocatedSegment::prepare(&self.disk, len) {
                 Err(LogError::Full { .. }) => None,
                 prepared => Some(prepared.map_err(failed)?),
             };
@@ -382,7 +384,7 @@ mod tests {
     #[test]
     fn one_fsync_covers_a_bounded_number_of_bytes() {
         let alone = NodeId::new(1);
-        let mut raft = Raft::new(Config::new(alone), Stored::bootstrap(Membership::of_voters([alone])));
+        let mut raft = Raft::new(Config::new(alone), Stored::bootstrap(Membership::from_voters([alone])));
         raft.step(Input::Campaign);
         let vote = raft.ready().write.expect("the own vote is written");
         raft.step(Input::Persisted(vote.number));

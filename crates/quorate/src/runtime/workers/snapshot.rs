@@ -7,7 +7,9 @@ use quorate_raft::snapshot::SnapshotMeta;
 use quorate_raft::types::{EntryId, NodeId};
 use quorate_replica::input::{Chunk, Input};
 use quorate_replica::state_machine::Snapshot;
-use quorate_wal::{Incoming, LogError, RealDisk, SnapshotFile, SnapshotOptions, SnapshotWriter, incoming};
+use quorate_wal::{
+    IncomingSnapshot, LogError, RealDisk, SnapshotFile, SnapshotOptions, SnapshotWriter, incoming,
+};
 use tokio::sync::mpsc;
 
 use crate::error::{NodeError, failed};
@@ -67,7 +69,7 @@ impl SnapshotWorker {
         &self,
         meta: SnapshotMeta,
         write: Snapshot,
-    ) -> Result<quorate_raft::snapshot::SnapshotName, Unwritten> {
+    ) -> Result<quorate_raft::snapshot::SnapshotId, Unwritten> {
         let mut writer = SnapshotWriter::begin(self.disk.clone(), self.options, meta)?;
         // The error comes from the disk or from the state machine. Either way there is no snapshot, and the log is
         // unchanged.
@@ -103,7 +105,7 @@ pub(crate) struct ChunkWorker {
     pub(crate) options: SnapshotOptions,
     pub(crate) jobs: mpsc::Receiver<ChunkJob>,
     pub(crate) inbox: mpsc::Sender<Mail>,
-    pub(crate) arriving: Option<Incoming<RealDisk>>,
+    pub(crate) arriving: Option<IncomingSnapshot<RealDisk>>,
 }
 
 impl ChunkWorker {
@@ -166,7 +168,7 @@ impl ChunkWorker {
 
     fn store(&mut self, chunk: u64, bytes: &Bytes) -> Result<Input, LogError> {
         if chunk == 0 {
-            let begun = Incoming::begin(&self.disk, self.options, bytes)?;
+            let begun = IncomingSnapshot::begin(&self.disk, self.options, bytes)?;
             let (last, found) = (begun.name().last, begun.next() - 1);
             tracing::info!(last = %last, bytes = begun.name().bytes, found, "fetches a snapshot");
             self.arriving = Some(begun);

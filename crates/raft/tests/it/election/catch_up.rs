@@ -3,7 +3,7 @@
 use quorate_raft::entry::{Entry, Payload};
 use quorate_raft::membership::Change;
 use quorate_raft::message::Message;
-use quorate_raft::ready::{Fact, Input};
+use quorate_raft::ready::{Input, RaftEvent};
 use quorate_raft::status::Role;
 use quorate_raft::types::{EntryId, Index, Term};
 
@@ -21,7 +21,7 @@ fn constrain(cluster: &mut Cluster) {
 /// the entries and win the election. Known bug T10.
 #[test]
 fn s3_6_1_a_candidate_that_lacks_entries_is_given_them_and_wins() {
-    let mut cluster = Cluster::new(5).donating();
+    let mut cluster = Cluster::new(5).with_vote_catch_up();
     cluster.elect(1);
     cluster.tick(4);
     cluster.cuts = [(id(1), id(2))].into();
@@ -32,7 +32,7 @@ fn s3_6_1_a_candidate_that_lacks_entries_is_given_them_and_wins() {
     constrain(&mut cluster);
     cluster.tick(60);
     assert_eq!(cluster.raft(2).role(), Role::Leader);
-    assert!(cluster.node(2).facts.iter().any(|fact| matches!(fact, Fact::Adopted { .. })));
+    assert!(cluster.node(2).events.iter().any(|event| matches!(event, RaftEvent::CaughtUpFromVoter { .. })));
     assert!(cluster.raft(2).commit_index() > committed, "and it commits what it was given");
     cluster.check_logs_match();
 }
@@ -40,7 +40,7 @@ fn s3_6_1_a_candidate_that_lacks_entries_is_given_them_and_wins() {
 /// A candidate that received donated entries requests votes again only after the entries are on its disk.
 #[test]
 fn s3_8_what_a_candidate_was_given_is_durable_before_it_asks_again() {
-    let mut cluster = Cluster::of_terms(&[&[1], &[1, 1], &[1, 1]]).donating();
+    let mut cluster = Cluster::of_terms(&[&[1], &[1, 1], &[1, 1]]).with_vote_catch_up();
     cluster.slow_disks = [id(1)].into();
     cluster.step(1, Input::Campaign);
     cluster.persist(1, usize::MAX);
@@ -57,13 +57,13 @@ fn s3_8_what_a_candidate_was_given_is_durable_before_it_asks_again() {
 /// that node 1 can win.
 #[test]
 fn a_damaged_node_gives_a_candidate_the_entries_that_are_whole() {
-    let mut cluster = Cluster::of_terms(&[&[1, 1], &[1, 1, 1]]).donating();
+    let mut cluster = Cluster::of_terms(&[&[1, 1], &[1, 1, 1]]).with_vote_catch_up();
     cluster.damage(2, [2]);
     cluster.step(1, Input::Campaign);
     cluster.settle();
     assert_eq!((cluster.raft(1).role(), &cluster.terms(1)[..4]), (Role::Leader, &[0, 1, 1, 1][..]));
     cluster.tick(60);
-    assert_eq!(cluster.raft(2).status().damaged_len, 0, "and gets back what it misses");
+    assert_eq!(cluster.raft(2).status().damaged_entries, 0, "and gets back what it misses");
     cluster.check_logs_match();
 }
 
@@ -71,7 +71,7 @@ fn a_damaged_node_gives_a_candidate_the_entries_that_are_whole() {
 /// cluster of two never elected a leader. (Found by the simulator with seed 1798100000023194.)
 #[test]
 fn what_a_voter_no_longer_has_in_memory_is_read_back_for_the_candidate() {
-    let mut cluster = Cluster::of_terms(&[&[1], &[1, 1, 1, 1]]).donating();
+    let mut cluster = Cluster::of_terms(&[&[1], &[1, 1, 1, 1]]).with_vote_catch_up();
     cluster.crash(2);
     cluster.restart_with(2, 1);
     cluster.step(1, Input::Campaign);
@@ -84,7 +84,7 @@ fn what_a_voter_no_longer_has_in_memory_is_read_back_for_the_candidate() {
 /// entries for a commit.
 #[test]
 fn s3_6_1_nothing_is_cut_for_what_a_candidate_is_given() {
-    let mut cluster = Cluster::of_terms(&[&[1], &[2, 2], &[2, 2]]).donating();
+    let mut cluster = Cluster::of_terms(&[&[1], &[2, 2], &[2, 2]]).with_vote_catch_up();
     cluster.step(1, Input::Campaign);
     cluster.settle();
     assert_eq!(cluster.raft(1).role(), Role::Follower);
@@ -100,8 +100,8 @@ fn s3_5_entries_that_do_not_follow_the_log_are_not_taken() {
         uptime_ms: 0,
         payload: Payload::Noop,
     };
-    let donation = |prev, entries: &[Entry]| Message::Donation { prev, entries: entries.to_vec() };
-    let mut cluster = Cluster::of_terms(&[&[1], &[1], &[1]]).donating();
+    let vote_catch_up = |prev, entries: &[Entry]| Message::VoteCatchUp { prev, entries: entries.to_vec() };
+    let mut cluster = Cluster::of_terms(&[&[1], &[1], &[1]]).with_vote_catch_up();
     cluster.cut(1);
     cluster.step(1, Input::Campaign);
     for (prev, entries) in [
@@ -111,13 +111,13 @@ fn s3_5_entries_that_do_not_follow_the_log_are_not_taken() {
         (EntryId::new(1, 2), vec![]),
     ] {
         cluster.cuts.clear();
-        cluster.ask(2, 1, 2, donation(prev, &entries));
+        cluster.ask(2, 1, 2, vote_catch_up(prev, &entries));
         assert_eq!(cluster.raft(1).last().index, Index(2), "{prev} {entries:?}");
     }
-    let mut cluster = Cluster::new(3).donating();
+    let mut cluster = Cluster::new(3).with_vote_catch_up();
     cluster.elect(1);
     for node in [1, 3] {
-        cluster.ask(2, node, 1, donation(EntryId::new(1, 2), &[entry(1, 3)]));
+        cluster.ask(2, node, 1, vote_catch_up(EntryId::new(1, 2), &[entry(1, 3)]));
         assert_eq!(cluster.raft(node).last(), EntryId::new(1, 2));
     }
 }
@@ -125,14 +125,14 @@ fn s3_5_entries_that_do_not_follow_the_log_are_not_taken() {
 /// A candidate accepts donated entries even if the voter that sends them is in an older term than the candidate. The candidate's term does not change.
 #[test]
 fn s3_5_what_is_given_may_come_from_an_older_term() {
-    let mut cluster = Cluster::of_terms(&[&[1], &[1, 1], &[1, 1]]).donating();
+    let mut cluster = Cluster::of_terms(&[&[1], &[1, 1], &[1, 1]]).with_vote_catch_up();
     cluster.cut(1);
     cluster.step(1, Input::Campaign);
     cluster.step(1, Input::Campaign);
     cluster.heal();
     let term = cluster.raft(1).term();
     let given = cluster.node(2).disk.entries[2].clone();
-    cluster.ask(2, 1, 1, Message::Donation { prev: EntryId::new(1, 2), entries: vec![given] });
+    cluster.ask(2, 1, 1, Message::VoteCatchUp { prev: EntryId::new(1, 2), entries: vec![given] });
     assert_eq!((cluster.raft(1).last(), cluster.raft(1).term()), (EntryId::new(1, 3), term));
     assert!(term > Term(1));
 }
@@ -142,7 +142,7 @@ fn s3_5_what_is_given_may_come_from_an_older_term() {
 #[test]
 fn s4_2_2_a_candidate_that_is_given_its_removal_stands_no_longer() {
     for forced in [false, true] {
-        let mut cluster = Cluster::new(4).donating();
+        let mut cluster = Cluster::new(4).with_vote_catch_up();
         cluster.elect(1);
         cluster.tick(4);
         cluster.cut(4);
@@ -164,9 +164,9 @@ fn s4_2_2_a_candidate_that_is_given_its_removal_stands_no_longer() {
         cluster.step(4, input);
         let term = cluster.raft(4).term();
         let prev = cluster.raft(4).last();
-        let held = cluster.node(2).disk.entries.iter();
-        let entries = held.filter(|entry| entry.id.index > prev.index).cloned().collect();
-        cluster.ask(2, 4, 1, Message::Donation { prev, entries });
+        let last_acked = cluster.node(2).disk.entries.iter();
+        let entries = last_acked.filter(|entry| entry.id.index > prev.index).cloned().collect();
+        cluster.ask(2, 4, 1, Message::VoteCatchUp { prev, entries });
         // Nodes 2 and 3 granted their pre-votes earlier, but their responses are delayed. They arrive now, after the `Donation` message.
         for voter in [2, 3] {
             let granted = Message::PreVoteResponse { granted: true };

@@ -4,7 +4,7 @@
 use quorate_raft::entry::{Entry, HardState, Membership};
 use quorate_raft::membership::Change;
 use quorate_raft::message::{Envelope, Message};
-use quorate_raft::ready::{Fact, Input};
+use quorate_raft::ready::{Input, RaftEvent};
 use quorate_raft::status::Role;
 use quorate_raft::types::{Index, Term};
 
@@ -19,7 +19,7 @@ fn led_by_one() -> Cluster {
 }
 
 fn of_priorities(priorities: [u8; 3]) -> Cluster {
-    let bootstrap = vec![Entry::bootstrap(Membership::of_voters((1..=3).map(id)))];
+    let bootstrap = vec![Entry::bootstrap(Membership::from_voters((1..=3).map(id)))];
     Cluster::of_logs((1..).zip(priorities).map(|(node, priority)| {
         let config = quorate_raft::config::Config { priority, ..small_config(node) };
         (config, HardState::default(), bootstrap.clone())
@@ -47,13 +47,17 @@ fn load(cluster: &mut Cluster, ticks: u64, slow: &[u64], write_ticks: u64) {
 }
 
 fn gave_way(cluster: &Cluster, number: u64) -> Vec<&'static str> {
-    let reason = |fact: &Fact| if let Fact::GivesWay { reason, .. } = fact { Some(*reason) } else { None };
-    cluster.node(number).facts.iter().filter_map(reason).collect()
+    let reason = |event: &RaftEvent| {
+        if let RaftEvent::AutoTransferStarted { reason, .. } = event { Some(*reason) } else { None }
+    };
+    cluster.node(number).events.iter().filter_map(reason).collect()
 }
 
 fn stepped_down(cluster: &Cluster, number: u64) -> Vec<&'static str> {
-    let reason = |fact: &Fact| if let Fact::SteppedDown { reason, .. } = fact { Some(*reason) } else { None };
-    cluster.node(number).facts.iter().filter_map(reason).collect()
+    let reason = |event: &RaftEvent| {
+        if let RaftEvent::SteppedDown { reason, .. } = event { Some(*reason) } else { None }
+    };
+    cluster.node(number).events.iter().filter_map(reason).collect()
 }
 
 /// A leader transfers the leadership if its disk works but is far slower than the disks of the followers. Otherwise clients would wait for the slow
@@ -271,7 +275,7 @@ fn s3_6_1_a_node_of_priority_zero_leads_when_nobody_else_can_and_hands_over_at_o
 /// A single voter leads even with priority 0, because no other node can.
 #[test]
 fn s3_4_the_only_voter_leads_whatever_its_priority() {
-    let bootstrap = vec![Entry::bootstrap(Membership::of_voters([id(1)]))];
+    let bootstrap = vec![Entry::bootstrap(Membership::from_voters([id(1)]))];
     let config = quorate_raft::config::Config { priority: 0, ..small_config(1) };
     let mut cluster = Cluster::of_logs([(config, HardState::default(), bootstrap)]);
     cluster.tick(40);
@@ -284,7 +288,7 @@ fn s6_2_who_gives_way_again_soon_rests_longer() {
     let mut cluster = of_priorities([100, 50, 50]);
     cluster.elect(1);
     cluster.tick(4);
-    let mut rests = Vec::new();
+    let mut in_cooldown = Vec::new();
     for _ in 0..4 {
         load(&mut cluster, 60, &[1], 5);
         assert_ne!(cluster.leaders(), [1]);
@@ -294,7 +298,7 @@ fn s6_2_who_gives_way_again_soon_rests_longer() {
             ticks += 1;
             assert!(ticks < 2_000, "it comes back in the end");
         }
-        rests.push(ticks);
+        in_cooldown.push(ticks);
     }
-    assert!(rests.windows(2).all(|pair| pair[0] < pair[1]), "{rests:?}");
+    assert!(in_cooldown.windows(2).all(|pair| pair[0] < pair[1]), "{in_cooldown:?}");
 }

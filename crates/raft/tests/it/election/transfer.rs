@@ -1,9 +1,9 @@
 //! Leadership transfers (thesis 3.10). Longer scenarios are in the golden scripts.
 
 use bytes::Bytes;
-use quorate_raft::membership::ClusterRefusal;
+use quorate_raft::membership::AdminRefusal;
 use quorate_raft::message::Message;
-use quorate_raft::ready::{ClusterEnd, Input, Refusal};
+use quorate_raft::ready::{AdminOutcome, Input, Refusal};
 use quorate_raft::status::Role;
 use quorate_raft::types::Term;
 
@@ -32,7 +32,7 @@ fn s3_10_the_leadership_moves_at_once_to_a_node_that_has_caught_up() {
         let leader = to.unwrap_or(2);
         assert_eq!(cluster.leaders(), [leader], "without a name the lowest of equals is chosen");
         assert_eq!(cluster.raft(leader).term(), Term(2));
-        assert_eq!(cluster.node(1).ended, [(7, ClusterEnd::HandedOver { from: Term(1) })]);
+        assert_eq!(cluster.node(1).ended, [(7, AdminOutcome::Transferred { from: Term(1) })]);
         cluster.propose(leader, b"a");
         cluster.settle();
         cluster.tick(4);
@@ -57,7 +57,7 @@ fn s3_10_the_successor_is_brought_up_to_date_before_it_is_told() {
     };
     assert_eq!(told(&mut cluster), 0);
     cluster.propose(1, b"not now");
-    assert_eq!(cluster.node(1).refused, [(7, Refusal::HandingOver)]);
+    assert_eq!(cluster.node(1).refused, [(7, Refusal::TransferInProgress)]);
     cluster.heal();
     cluster.tick(6);
     assert_eq!(cluster.leaders(), [3]);
@@ -72,9 +72,12 @@ fn s3_10_a_transfer_that_comes_to_nothing_ends_after_an_election_timeout() {
     transfer(&mut cluster, 1, Some(3));
     cluster.tick(9);
     cluster.propose(1, b"early");
-    assert_eq!(cluster.node(1).refused, [(5, Refusal::HandingOver)]);
+    assert_eq!(cluster.node(1).refused, [(5, Refusal::TransferInProgress)]);
     cluster.tick(1);
-    assert_eq!(cluster.node(1).ended, [(7, ClusterEnd::Refused(ClusterRefusal::NotTakenOver { to: id(3) }))]);
+    assert_eq!(
+        cluster.node(1).ended,
+        [(7, AdminOutcome::Refused(AdminRefusal::TransferTimedOut { to: id(3) }))]
+    );
     cluster.propose(1, b"late");
     cluster.settle();
     assert_eq!(cluster.leaders(), [1]);
@@ -89,23 +92,23 @@ fn s3_10_a_transfer_that_cannot_be_is_refused_with_the_reason() {
         let (ticket, end) = cluster.nodes.get_mut(&id(from)).expect("it is there").ended.remove(0);
         assert_eq!(ticket, 7);
         match end {
-            ClusterEnd::Refused(refusal) => refusal,
-            ClusterEnd::Done { .. } | ClusterEnd::HandedOver { .. } | ClusterEnd::LeadershipLost => {
+            AdminOutcome::Refused(refusal) => refusal,
+            AdminOutcome::Done { .. } | AdminOutcome::Transferred { .. } | AdminOutcome::LeadershipLost => {
                 panic!("it was not refused: {end:?}")
             }
         }
     };
     let mut cluster = led_by_one();
-    let not_leader = ClusterRefusal::NotLeader { leader: Some(id(1)) };
+    let not_leader = AdminRefusal::NotLeader { leader: Some(id(1)) };
     assert_eq!(refused(&mut cluster, 2, Some(3)), not_leader);
-    assert_eq!(refused(&mut cluster, 1, Some(4)), ClusterRefusal::NotVoter(id(4)));
+    assert_eq!(refused(&mut cluster, 1, Some(4)), AdminRefusal::NotVoter(id(4)));
     cluster.cut(3);
     transfer(&mut cluster, 1, Some(3));
-    assert_eq!(refused(&mut cluster, 1, Some(2)), ClusterRefusal::TransferUnderWay { to: id(3) });
-    assert_eq!(refused(&mut cluster, 1, None), ClusterRefusal::TransferUnderWay { to: id(3) });
+    assert_eq!(refused(&mut cluster, 1, Some(2)), AdminRefusal::TransferInProgress { to: id(3) });
+    assert_eq!(refused(&mut cluster, 1, None), AdminRefusal::TransferInProgress { to: id(3) });
     let mut alone = Cluster::new(1);
     alone.elect(1);
-    assert_eq!(refused(&mut alone, 1, None), ClusterRefusal::NobodyElse);
+    assert_eq!(refused(&mut alone, 1, None), AdminRefusal::NoSuccessor);
 }
 
 /// The leader does not choose a successor that has been silent for an election timeout, because that node may be down.
@@ -124,10 +127,11 @@ fn s3_10_a_successor_is_chosen_among_those_that_are_heard() {
 #[test]
 fn a_successor_that_may_not_vote_answers_the_leader() {
     let mut cluster = led_by_one();
-    cluster.step(2, Input::OlderCopy);
-    let answers = cluster.ask(1, 2, 1, Message::TimeoutNow { round: 90 });
-    let says_so = |message: &Message| matches!(message, Message::HeartbeatResponse { standing, .. } if !standing.may_vote);
-    assert!(answers.iter().any(|answer| says_so(&answer.message)), "{answers:?}");
+    cluster.step(2, Input::RollbackDetected);
+    let responses = cluster.ask(1, 2, 1, Message::TimeoutNow { round: 90 });
+    let says_so =
+        |message: &Message| matches!(message, Message::HeartbeatResponse { health, .. } if !health.may_vote);
+    assert!(responses.iter().any(|response| says_so(&response.message)), "{responses:?}");
 }
 
 /// Only the leader of the term can ask a node to take over. Messages of other nodes and of older terms have no effect.
@@ -180,7 +184,7 @@ fn s3_10_a_transfer_ends_with_the_leadership() {
     transfer(&mut cluster, 1, Some(3));
     cluster.tick(6);
     assert_eq!(cluster.raft(1).role(), Role::Follower);
-    assert_eq!(cluster.node(1).ended, [(7, ClusterEnd::HandedOver { from: Term(1) })]);
+    assert_eq!(cluster.node(1).ended, [(7, AdminOutcome::Transferred { from: Term(1) })]);
     let ticket = 1;
     cluster.step(1, Input::Propose { ticket, command: Bytes::from_static(b"x"), timestamp_ms: 0 });
     assert_eq!(cluster.node(1).refused, [(1, Refusal::NotLeader { leader: None })]);

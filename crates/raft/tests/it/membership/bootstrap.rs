@@ -140,9 +140,9 @@ fn other_settings_confirm_nothing_and_another_token_learns_nothing() {
 fn a_call_from_a_member_that_joined_later_names_the_cluster() {
     let cluster = ClusterId::new(TOKEN, 1 << 100);
     let mut node = Bootstrap::new(config(1, 1));
-    node.on_called(id(2), cluster);
-    node.on_called(id(4), ClusterId::new(8, 1 << 100));
+    node.on_inbound_connection(id(2), cluster);
+    node.on_inbound_connection(id(4), ClusterId::new(8, 1 << 100));
     assert_eq!(node.decision(), None);
-    node.on_called(id(4), cluster);
+    node.on_inbound_connection(id(4), cluster);
     assert_eq!(node.decision(), Some(&ClusterRecord::joined(cluster)));
 }

@@ -1,9 +1,9 @@
 //! Membership changes (thesis chapter 4), one test for each rule. Races are tested in the golden scripts and in the simulator.
 
 use quorate_raft::entry::Membership;
-use quorate_raft::membership::{Change, ClusterRefusal, MAX_ID_STEP, MAX_MEMBERS_COUNT};
-use quorate_raft::message::{Ground, Message};
-use quorate_raft::ready::{ClusterEnd, Fact, Input};
+use quorate_raft::membership::{AdminRefusal, Change, MAX_ID_STEP, MAX_MEMBERS};
+use quorate_raft::message::{CampaignReason, Message};
+use quorate_raft::ready::{AdminOutcome, Input, RaftEvent};
 use quorate_raft::status::Role;
 use quorate_raft::types::{EntryId, Index, MAX_NODE_ID, NodeId, Term};
 
@@ -22,7 +22,7 @@ fn remove(node: u64) -> Change {
 }
 
 /// Requests a membership change at node `at`, and runs the cluster for a few ticks. Returns the node's answer, if there is one.
-fn change(cluster: &mut Cluster, at: u64, change: Change) -> Option<ClusterEnd> {
+fn change(cluster: &mut Cluster, at: u64, change: Change) -> Option<AdminOutcome> {
     cluster.step(at, Input::Change { ticket: 5, change });
     cluster.settle();
     cluster.tick(6);
@@ -34,12 +34,12 @@ fn change(cluster: &mut Cluster, at: u64, change: Change) -> Option<ClusterEnd> 
     })
 }
 
-fn done(node: Option<u64>) -> Option<ClusterEnd> {
-    Some(ClusterEnd::Done { node: node.map(id) })
+fn done(node: Option<u64>) -> Option<AdminOutcome> {
+    Some(AdminOutcome::Done { node: node.map(id) })
 }
 
-fn refused(refusal: ClusterRefusal) -> Option<ClusterEnd> {
-    Some(ClusterEnd::Refused(refusal))
+fn refused(refusal: AdminRefusal) -> Option<AdminOutcome> {
+    Some(AdminOutcome::Refused(refusal))
 }
 
 fn voters(cluster: &Cluster, at: u64) -> Vec<u64> {
@@ -61,7 +61,7 @@ fn led_by_one(size: u64) -> Cluster {
 fn the_newest_member_is_heard_while_a_leader_lives_and_a_stranger_is_not() {
     let mut cluster = led_by_one(3);
     assert_eq!(change(&mut cluster, 1, learner(4)), done(Some(4)));
-    let heard = [2, 3, 4, 5].map(|other| cluster.raft(1).listens_to(id(other)));
+    let heard = [2, 3, 4, 5].map(|other| cluster.raft(1).accepts_messages_from(id(other)));
     assert_eq!(heard, [true, true, true, false]);
 }
 
@@ -81,8 +81,8 @@ fn s4_2_1_a_new_node_catches_up_as_a_learner_and_is_promoted_by_itself() {
         assert!(cluster.raft(number).membership().learners.is_empty());
     }
     assert_eq!(cluster.terms(4), cluster.terms(1));
-    let joint = |fact: &Fact| matches!(fact, Fact::Members { members, .. } if members.is_joint());
-    assert!(cluster.node(4).facts.iter().any(joint), "it became a voter through a joint membership");
+    let joint = |event: &RaftEvent| matches!(event, RaftEvent::MembershipChanged { members, .. } if members.is_joint());
+    assert!(cluster.node(4).events.iter().any(joint), "it became a voter through a joint membership");
 }
 
 #[test]
@@ -219,8 +219,8 @@ fn s4_ids_are_never_reused() {
     assert_eq!(change(&mut cluster, 1, remove(7)), done(None));
     for node in [2, 7, 5] {
         let refusal = match node {
-            2 => ClusterRefusal::AlreadyMember(id(2)),
-            _ => ClusterRefusal::IdUsed { node: id(node), next: id(8) },
+            2 => AdminRefusal::AlreadyMember(id(2)),
+            _ => AdminRefusal::IdUsed { node: id(node), next: id(8) },
         };
         assert_eq!(change(&mut cluster, 1, learner(node)), refused(refusal));
     }
@@ -237,15 +237,15 @@ fn s4_ids_are_never_reused() {
 #[test]
 fn reserved_ids_join_in_any_order_and_only_once() {
     let reserved_ids = [id(2), id(5)].into();
-    let mut members = Membership { id_given: 6, reserved_ids, ..Membership::of_voters([id(4)]) };
+    let mut members = Membership { max_used_id: 6, reserved_ids, ..Membership::from_voters([id(4)]) };
     for change in [learner(5), learner(2), remove(2)] {
-        members = members.after(&change).expect("it is allowed").expect("it changes something");
+        members = members.with_change(&change).expect("it is allowed").expect("it changes something");
     }
     // Node 2 was a member of this cluster, and node 3 had left the old one before the recovery.
     for node in [2, 3] {
         assert_eq!(
-            members.after(&learner(node)),
-            Err(ClusterRefusal::IdUsed { node: id(node), next: id(7) })
+            members.with_change(&learner(node)),
+            Err(AdminRefusal::IdUsed { node: id(node), next: id(7) })
         );
     }
 }
@@ -254,15 +254,15 @@ fn reserved_ids_join_in_any_order_and_only_once() {
 #[test]
 fn s4_an_id_out_of_its_bounds_is_refused() {
     assert!(std::panic::catch_unwind(|| id((1 << 62) + 1)).is_err(), "there is no such id");
-    let membership = Membership::of_voters([id(1)]);
-    let add = |membership: &Membership, node: u64| membership.after(&add(node));
+    let membership = Membership::from_voters([id(1)]);
+    let add = |membership: &Membership, node: u64| membership.with_change(&add(node));
     for too_far in [MAX_NODE_ID, 2 + MAX_ID_STEP] {
-        assert_eq!(add(&membership, too_far), Err(ClusterRefusal::IdInvalid));
+        assert_eq!(add(&membership, too_far), Err(AdminRefusal::InvalidId));
     }
     assert!(add(&membership, 1 + MAX_ID_STEP).is_ok());
-    let exhausted = Membership { id_given: MAX_NODE_ID, ..membership };
+    let exhausted = Membership { max_used_id: MAX_NODE_ID, ..membership };
     let next = Change::Add { node: None, address: "n:1".into(), voter: false, replaces: None };
-    assert_eq!(exhausted.after(&next), Err(ClusterRefusal::IdInvalid));
+    assert_eq!(exhausted.with_change(&next), Err(AdminRefusal::InvalidId));
 }
 
 #[test]
@@ -274,21 +274,21 @@ fn s4_what_cannot_be_is_refused_with_the_reason() {
         |node, address: &str| Change::Add { node, address: address.into(), voter: false, replaces: None };
     let replaces = Change::Add { node: None, address: "y:1".into(), voter: true, replaces: Some(id(4)) };
     for (change_wanted, refusal) in [
-        (of(None, "n4:1"), ClusterRefusal::AddressUsed { by: id(4) }),
-        (of(None, ""), ClusterRefusal::AddressInvalid),
-        (of(None, &"x".repeat(256)), ClusterRefusal::AddressInvalid),
-        (of(Some(id(4)), "other:1"), ClusterRefusal::AlreadyMember(id(4))),
-        (replaces, ClusterRefusal::NotMember(id(4))),
-        (remove(9), ClusterRefusal::NotMember(id(9))),
-        (Change::Promote { node: id(9) }, ClusterRefusal::NotMember(id(9))),
+        (of(None, "n4:1"), AdminRefusal::AddressUsed { by: id(4) }),
+        (of(None, ""), AdminRefusal::InvalidAddress),
+        (of(None, &"x".repeat(256)), AdminRefusal::InvalidAddress),
+        (of(Some(id(4)), "other:1"), AdminRefusal::AlreadyMember(id(4))),
+        (replaces, AdminRefusal::NotMember(id(4))),
+        (remove(9), AdminRefusal::NotMember(id(9))),
+        (Change::Promote { node: id(9) }, AdminRefusal::NotMember(id(9))),
     ] {
         assert_eq!(change(&mut cluster, 1, change_wanted), refused(refusal));
     }
     assert_eq!(change(&mut cluster, 1, of(Some(id(4)), "n4:1")), done(Some(4)), "asked for twice, done once");
-    let not_leader = ClusterRefusal::NotLeader { leader: Some(id(1)) };
+    let not_leader = AdminRefusal::NotLeader { leader: Some(id(1)) };
     assert_eq!(change(&mut cluster, 2, remove(3)), refused(not_leader));
     let mut alone = led_by_one(1);
-    assert_eq!(change(&mut alone, 1, remove(1)), refused(ClusterRefusal::LastVoter));
+    assert_eq!(change(&mut alone, 1, remove(1)), refused(AdminRefusal::LastVoter));
 }
 
 /// The first membership of a cluster contains no addresses. The leader knows the addresses of the founding members only from its settings.
@@ -301,7 +301,7 @@ fn s4_the_address_of_a_founding_member_is_refused_until_that_member_is_removed()
     cluster.elect(1);
     cluster.tick(4);
     let add = || Change::Add { node: None, address: "n3:1".into(), voter: false, replaces: None };
-    assert_eq!(change(&mut cluster, 1, add()), refused(ClusterRefusal::AddressUsed { by: id(3) }));
+    assert_eq!(change(&mut cluster, 1, add()), refused(AdminRefusal::AddressUsed { by: id(3) }));
     assert_eq!(change(&mut cluster, 1, remove(3)), done(None));
     assert_eq!(change(&mut cluster, 1, add()), done(Some(4)));
 }
@@ -316,7 +316,7 @@ fn s4_a_voter_is_added_again_only_at_its_address() {
     assert_eq!(voters(&cluster, 1), [1, 2, 3, 4]);
     assert_eq!(change(&mut cluster, 1, add(4)), done(Some(4)));
     let moved = Change::Add { node: Some(id(4)), address: "other:1".into(), voter: true, replaces: None };
-    assert_eq!(change(&mut cluster, 1, moved), refused(ClusterRefusal::AlreadyMember(id(4))));
+    assert_eq!(change(&mut cluster, 1, moved), refused(AdminRefusal::AlreadyMember(id(4))));
 }
 
 /// A change whose voters would have no quorum is refused, because it could be neither completed nor undone.
@@ -326,7 +326,7 @@ fn s4_a_change_without_a_living_quorum_is_refused() {
     cluster.crash(3);
     cluster.tick(12);
     let silent = vec![id(3)];
-    assert_eq!(change(&mut cluster, 1, remove(2)), refused(ClusterRefusal::NoQuorum { silent }));
+    assert_eq!(change(&mut cluster, 1, remove(2)), refused(AdminRefusal::NoQuorum { silent }));
     assert_eq!(change(&mut cluster, 1, remove(3)), done(None), "the one that is gone may go");
     assert_eq!(voters(&cluster, 1), [1, 2]);
 }
@@ -338,10 +338,10 @@ fn s4_1_one_change_at_a_time() {
     cluster.cut(1);
     cluster.step(1, Input::Change { ticket: 1, change: learner(4) });
     cluster.step(1, Input::Change { ticket: 2, change: learner(5) });
-    assert_eq!(cluster.node(1).ended, [(2, ClusterEnd::Refused(ClusterRefusal::UnderWay))]);
+    assert_eq!(cluster.node(1).ended, [(2, AdminOutcome::Refused(AdminRefusal::ChangeInProgress))]);
     cluster.heal();
     cluster.tick(4);
-    assert_eq!(cluster.node(1).ended.last(), Some(&(1, ClusterEnd::Done { node: Some(id(4)) })));
+    assert_eq!(cluster.node(1).ended.last(), Some(&(1, AdminOutcome::Done { node: Some(id(4)) })));
 }
 
 /// The leader answers a change at the end of the turn that commits it. A second change in that turn must be refused too.
@@ -354,7 +354,7 @@ fn s4_1_a_change_is_refused_in_the_turn_that_commits_the_previous_change() {
     inputs.push(Input::Change { ticket: 2, change: learner(5) });
     cluster.turn(1, inputs);
     let (first, second) =
-        (ClusterEnd::Done { node: Some(id(4)) }, ClusterEnd::Refused(ClusterRefusal::UnderWay));
+        (AdminOutcome::Done { node: Some(id(4)) }, AdminOutcome::Refused(AdminRefusal::ChangeInProgress));
     assert_eq!(cluster.node(1).ended, [(2, second), (1, first)]);
 }
 
@@ -371,7 +371,7 @@ fn s4_1_no_change_before_an_entry_of_the_own_term_is_committed() {
     }
     cluster.network.clear();
     cluster.step(1, Input::Change { ticket: 1, change: learner(4) });
-    assert_eq!(cluster.node(1).ended, [(1, ClusterEnd::Refused(ClusterRefusal::NotYet))]);
+    assert_eq!(cluster.node(1).ended, [(1, AdminOutcome::Refused(AdminRefusal::LeaderNotReady))]);
 }
 
 /// A node votes according to its term and its log, even if it does not know that it is a voter. Known bug T6 (etcd `campaign_learner_must_vote`).
@@ -380,8 +380,12 @@ fn s4_a_node_that_knows_of_no_members_votes() {
     let mut cluster = Cluster::new(3);
     cluster.join(4);
     let last = EntryId::new(0, 1);
-    let sent =
-        cluster.ask(1, 4, 1, Message::VoteRequest { last, ground: Ground::Silence, two_voters: false });
+    let sent = cluster.ask(
+        1,
+        4,
+        1,
+        Message::VoteRequest { last, reason: CampaignReason::ElectionTimeout, two_voters: false },
+    );
     assert_eq!(sent.len(), 1);
     assert_eq!(sent[0].message, Message::VoteResponse { granted: true, wall_ms: 0 });
     cluster.tick(50);
@@ -391,38 +395,38 @@ fn s4_a_node_that_knows_of_no_members_votes() {
 
 #[test]
 fn s4_no_more_members_than_the_bound() {
-    let mut membership = Membership::of_voters([id(1)]);
-    for _ in 1..MAX_MEMBERS_COUNT {
-        let address = format!("n{}:1", membership.id_last() + 1);
+    let mut membership = Membership::from_voters([id(1)]);
+    for _ in 1..MAX_MEMBERS {
+        let address = format!("n{}:1", membership.highest_id() + 1);
         let change = Change::Add { node: None, address, voter: false, replaces: None };
-        membership = membership.after(&change).expect("there is room").expect("it is new");
+        membership = membership.with_change(&change).expect("there is room").expect("it is new");
     }
-    assert_eq!(membership.members().len(), MAX_MEMBERS_COUNT);
+    assert_eq!(membership.members().len(), MAX_MEMBERS);
     let change = Change::Add { node: None, address: "one more:1".into(), voter: false, replaces: None };
-    assert_eq!(membership.after(&change), Err(ClusterRefusal::TooMany));
+    assert_eq!(membership.with_change(&change), Err(AdminRefusal::TooManyMembers));
 }
 
 /// Tries all sequences of membership changes in a small cluster. Each change must lead to a valid next membership, and must not reuse a node id.
 #[test]
 fn s4_3_every_way_through_the_changes_is_sound() {
     let mut seen = std::collections::BTreeSet::new();
-    let mut open = vec![Membership::of_voters([id(1), id(2)])];
+    let mut open = vec![Membership::from_voters([id(1), id(2)])];
     while let Some(membership) = open.pop() {
-        if membership.id_last() > 5 {
+        if membership.highest_id() > 5 {
             continue;
         }
         let nodes = || (1..=6).map(NodeId::new);
         let adds = [None, Some(id(1))].map(|replaces| {
-            let address = format!("n{}:1", membership.id_last() + 1);
+            let address = format!("n{}:1", membership.highest_id() + 1);
             Change::Add { node: None, address, voter: true, replaces }
         });
         let changes = nodes().map(|node| Change::Remove { node });
         let changes = changes.chain(nodes().map(|node| Change::Promote { node })).chain(adds);
         let mut following: Vec<Membership> =
-            changes.filter_map(|change| membership.after(&change).ok().flatten()).collect();
+            changes.filter_map(|change| membership.with_change(&change).ok().flatten()).collect();
         if membership.is_joint() {
             assert!(following.is_empty(), "one change at a time");
-            following.push(membership.left());
+            following.push(membership.leave_joint());
         } else {
             following.extend(membership.promotions.keys().map(|learner| membership.promoted(*learner)));
         }
@@ -430,7 +434,7 @@ fn s4_3_every_way_through_the_changes_is_sound() {
             assert!(!next.voters.is_empty() && next.learners.is_disjoint(&next.voters));
             assert!(next.voters == membership.voters || next.is_joint() != membership.is_joint());
             let fresh = next.members().difference(&membership.members()).copied().collect::<Vec<_>>();
-            assert!(fresh.iter().all(|node| node.get() > membership.id_last()));
+            assert!(fresh.iter().all(|node| node.get() > membership.highest_id()));
             let mut bytes = bytes::BytesMut::new();
             next.encode(&mut bytes);
             assert_eq!(Membership::decode(&mut bytes.clone().freeze()), Ok(next.clone()));

@@ -2,7 +2,7 @@
 //! and all combinations of the voters' answers. Each membership also has a learner that always agrees and must not count.
 
 use quorate_raft::entry::Membership;
-use quorate_raft::quorum::{PollResult, has_quorum, poll_result, reached};
+use quorate_raft::quorum::{VoteResult, has_quorum, reached, vote_result};
 use quorate_raft::types::{Index, NodeId};
 
 /// Runs `check` for each membership of up to five voters and five outgoing voters. Only the sizes of the two sets and their overlap vary, because
@@ -15,8 +15,8 @@ fn for_each_membership(check: impl Fn(&Membership, &[usize], &[usize], usize)) {
                 let leaving: Vec<usize> = (incoming - overlap..incoming - overlap + outgoing).collect();
                 let count = incoming + outgoing - overlap;
                 let membership = Membership {
-                    voters: voters.iter().map(|place| node(*place)).collect(),
-                    voters_outgoing: leaving.iter().map(|place| node(*place)).collect(),
+                    voters: voters.iter().map(|position| node(*position)).collect(),
+                    voters_outgoing: leaving.iter().map(|position| node(*position)).collect(),
                     learners: [node(count)].into(),
                     ..Membership::default()
                 };
@@ -29,12 +29,12 @@ fn for_each_membership(check: impl Fn(&Membership, &[usize], &[usize], usize)) {
 /// Calls `check` with every list of `count` values from 0 to 2, one value for each node. A test interprets the values as votes (missing, granted,
 /// refused) or as match indices.
 fn for_each_answer(count: usize, mut check: impl FnMut(&[usize])) {
-    let mut answer = vec![0; count];
+    let mut response = vec![0; count];
     loop {
-        check(&answer);
-        let Some(place) = answer.iter().position(|value| *value < 2) else { return };
-        answer[..place].fill(0);
-        answer[place] += 1;
+        check(&response);
+        let Some(position) = response.iter().position(|value| *value < 2) else { return };
+        response[..position].fill(0);
+        response[position] += 1;
     }
 }
 
@@ -42,10 +42,10 @@ fn for_each_answer(count: usize, mut check: impl FnMut(&[usize])) {
 fn a_quorum_is_a_majority_of_each_set_and_two_quorums_share_a_voter() {
     for_each_membership(|membership, voters, leaving, count| {
         for agreeing in 0..1_usize << count {
-            let agrees = |place: usize| agreeing >> place & 1 == 1;
-            let quorum = has_quorum(membership, |node| place(node) >= count || agrees(place(node)));
+            let agrees = |position: usize| agreeing >> position & 1 == 1;
+            let quorum = has_quorum(membership, |node| position(node) >= count || agrees(position(node)));
             let more_yes_than_no = |set: &[usize]| {
-                let balance: i32 = set.iter().map(|place| if agrees(*place) { 1 } else { -1 }).sum();
+                let balance: i32 = set.iter().map(|position| if agrees(*position) { 1 } else { -1 }).sum();
                 set.is_empty() || balance > 0
             };
             assert_eq!(
@@ -53,7 +53,7 @@ fn a_quorum_is_a_majority_of_each_set_and_two_quorums_share_a_voter() {
                 more_yes_than_no(voters) && more_yes_than_no(leaving),
                 "{membership:?} {agreeing:b}"
             );
-            let rest = has_quorum(membership, |node| place(node) < count && !agrees(place(node)));
+            let rest = has_quorum(membership, |node| position(node) < count && !agrees(position(node)));
             assert!(!(quorum && rest), "a set and what is left of it are never both a quorum");
         }
     });
@@ -63,18 +63,21 @@ fn a_quorum_is_a_majority_of_each_set_and_two_quorums_share_a_voter() {
 #[test]
 fn a_poll_is_decided_when_no_further_answer_can_change_it() {
     for_each_membership(|membership, _, _, count| {
-        for_each_answer(count, |answers| {
+        for_each_answer(count, |responses| {
             let said = |node| {
-                answers.get(place(node)).map_or(Some(true), |value| [None, Some(true), Some(false)][*value])
+                responses
+                    .get(position(node))
+                    .map_or(Some(true), |value| [None, Some(true), Some(false)][*value])
             };
-            let wins =
-                |rest: bool| has_quorum(membership, |node| place(node) < count && said(node).unwrap_or(rest));
+            let wins = |rest: bool| {
+                has_quorum(membership, |node| position(node) < count && said(node).unwrap_or(rest))
+            };
             let expected = match (wins(false), wins(true)) {
-                (true, _) => PollResult::Won,
-                (false, true) => PollResult::Pending,
-                (false, false) => PollResult::Lost,
+                (true, _) => VoteResult::Won,
+                (false, true) => VoteResult::Pending,
+                (false, false) => VoteResult::Lost,
             };
-            assert_eq!(poll_result(membership, said), expected, "{membership:?} {answers:?}");
+            assert_eq!(vote_result(membership, said), expected, "{membership:?} {responses:?}");
         });
     });
 }
@@ -82,15 +85,19 @@ fn a_poll_is_decided_when_no_further_answer_can_change_it() {
 #[test]
 fn the_commit_index_is_the_highest_that_a_majority_of_each_set_holds() {
     for_each_membership(|membership, voters, leaving, count| {
-        for_each_answer(count, |answers| {
+        for_each_answer(count, |responses| {
             let middle = |set: &[usize]| {
-                let mut held: Vec<usize> = set.iter().map(|place| answers[*place]).collect();
-                held.sort_unstable();
-                held.get((set.len().max(1) - 1) / 2).copied()
+                let mut last_acked: Vec<usize> = set.iter().map(|position| responses[*position]).collect();
+                last_acked.sort_unstable();
+                last_acked.get((set.len().max(1) - 1) / 2).copied()
             };
             let expected = middle(voters).expect("there are voters").min(middle(leaving).unwrap_or(9));
-            let held = |node| Index(answers.get(place(node)).map_or(9, |index| *index as u64));
-            assert_eq!(reached(membership, held), Index(expected as u64), "{membership:?} {answers:?}");
+            let last_acked = |node| Index(responses.get(position(node)).map_or(9, |index| *index as u64));
+            assert_eq!(
+                reached(membership, last_acked),
+                Index(expected as u64),
+                "{membership:?} {responses:?}"
+            );
         });
     });
 }
@@ -100,14 +107,14 @@ fn the_commit_index_is_the_highest_that_a_majority_of_each_set_holds() {
 fn nobody_decides_without_voters() {
     let empty = Membership { learners: [node(0)].into(), ..Membership::default() };
     assert!(!has_quorum(&empty, |_| true));
-    assert_eq!(poll_result(&empty, |_| Some(true)), PollResult::Lost);
+    assert_eq!(vote_result(&empty, |_| Some(true)), VoteResult::Lost);
     assert_eq!(reached(&empty, |_| Index(9)), Index(0));
 }
 
-fn node(place: usize) -> NodeId {
-    NodeId::new(place as u64 + 1)
+fn node(position: usize) -> NodeId {
+    NodeId::new(position as u64 + 1)
 }
 
-fn place(node: NodeId) -> usize {
+fn position(node: NodeId) -> usize {
     usize::try_from(node.get() - 1).expect("small")
 }

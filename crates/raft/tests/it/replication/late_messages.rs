@@ -3,11 +3,11 @@
 use bytes::Bytes;
 use quorate_raft::entry::{Entry, HardState, Membership};
 use quorate_raft::message::Message;
-use quorate_raft::ready::{Fact, Input};
+use quorate_raft::ready::{Input, RaftEvent};
 use quorate_raft::status::{PeerState, Role};
 use quorate_raft::types::{EntryId, Index, NodeId, Term};
 
-use crate::support::cluster::{Cluster, heartbeat_answer, id, small_config};
+use crate::support::cluster::{Cluster, heartbeat_response, id, small_config};
 use crate::thesis::basics::entry;
 
 /// Node 1 leads three nodes, and all have committed the same ten entries.
@@ -67,7 +67,7 @@ fn an_acknowledgement_of_what_was_never_sent_is_dropped() {
     let mut cluster = settled_leader();
     cluster.ask(2, 1, 1, Message::AppendResponse { matched: Index(11) });
     assert_eq!(matched_and_next(&cluster, id(2)), (10, 11));
-    assert!(matches!(cluster.node(1).facts.last(), Some(Fact::Ignored { .. })));
+    assert!(matches!(cluster.node(1).events.last(), Some(RaftEvent::InvalidMessage { .. })));
 }
 
 /// A late append request neither adds nor removes entries.
@@ -76,18 +76,18 @@ fn an_acknowledgement_of_what_was_never_sent_is_dropped() {
 #[test]
 fn a_late_request_never_shortens_the_log() {
     let mut cluster = settled_leader();
-    let held = cluster.node(3).disk.entries.clone();
+    let last_acked = cluster.node(3).disk.entries.clone();
     for (prev, count) in [(1, 0), (1, 1), (2, 3), (5, 5), (10, 0)] {
-        let entries = held[prev..prev + count].to_vec();
-        let request = Message::AppendRequest { prev: held[prev - 1].id, entries, commit: Index(1) };
-        let answers = cluster.ask(1, 3, 1, request);
+        let entries = last_acked[prev..prev + count].to_vec();
+        let request = Message::AppendRequest { prev: last_acked[prev - 1].id, entries, commit: Index(1) };
+        let responses = cluster.ask(1, 3, 1, request);
         let matched = Index((prev + count) as u64);
         assert_eq!(
-            answers[0].message,
+            responses[0].message,
             Message::AppendResponse { matched },
             "no more than the request covered"
         );
-        assert_eq!(cluster.node(3).disk.entries, held);
+        assert_eq!(cluster.node(3).disk.entries, last_acked);
         assert_eq!(cluster.raft(3).commit_index(), Index(10));
     }
 }
@@ -152,12 +152,12 @@ fn a_refusal_of_what_an_older_leadership_sent_changes_nothing() {
     let mut cluster = Cluster::new(3);
     cluster.elect(1);
     cluster.tick(5);
-    let facts = cluster.node(1).facts.len();
+    let events = cluster.node(1).events.len();
     for prev in [99, 1 << 62] {
         let refusal = Message::AppendRejected { prev: Index(prev), hint: EntryId::ZERO };
         assert_eq!(cluster.ask(2, 1, 1, refusal), []);
     }
-    assert_eq!(cluster.node(1).facts.len(), facts);
+    assert_eq!(cluster.node(1).events.len(), events);
     cluster.propose(1, b"a");
     cluster.tick(5);
     assert_eq!(cluster.raft(2).last(), cluster.raft(1).last());
@@ -173,14 +173,14 @@ fn a_heartbeat_that_commits_beyond_the_log_commits_nothing() {
         Message::Heartbeat {
             commit: Index(99),
             round: 1,
-            asks_promise: false,
-            held: EntryId { term: Term(1), index: Index(99) },
-            seal: 7,
-            loss: None,
+            requests_lease: false,
+            last_acked: EntryId { term: Term(1), index: Index(99) },
+            mac: 7,
+            rollback: None,
         },
     );
     assert_eq!(cluster.raft(3).commit_index(), Index(0));
-    assert!(matches!(cluster.node(3).facts.last(), Some(Fact::Ignored { .. })));
+    assert!(matches!(cluster.node(3).events.last(), Some(RaftEvent::InvalidMessage { .. })));
 }
 
 /// Index 3 is written in term 2, replaced in term 3 and written again. The completion of the first write does not make the new entry durable. Known
@@ -238,10 +238,10 @@ fn a_malformed_request_is_dropped_with_a_reason() {
     ] {
         let mut cluster = Cluster::new(3);
         let before = cluster.terms(3);
-        let answers = cluster.ask(1, 3, 1, Message::AppendRequest { prev, entries, commit: Index(0) });
-        assert!(answers.is_empty());
+        let responses = cluster.ask(1, 3, 1, Message::AppendRequest { prev, entries, commit: Index(0) });
+        assert!(responses.is_empty());
         assert_eq!(cluster.terms(3), before);
-        assert!(matches!(cluster.node(3).facts.last(), Some(Fact::Ignored { .. })), "{prev}");
+        assert!(matches!(cluster.node(3).events.last(), Some(RaftEvent::InvalidMessage { .. })), "{prev}");
     }
 }
 
@@ -301,7 +301,7 @@ fn a_peer_whose_messages_were_dropped_is_probed_once_it_is_heard() {
 
 /// A cluster whose leader keeps almost no entries in memory, so it must read the entries for the lagging node 3 from disk.
 fn leader_with_a_tiny_window() -> Cluster {
-    let bootstrap = vec![Entry::bootstrap(Membership::of_voters([id(1), id(2), id(3)]))];
+    let bootstrap = vec![Entry::bootstrap(Membership::from_voters([id(1), id(2), id(3)]))];
     let mut cluster = Cluster::of_logs((1..=3).map(|number| {
         let mut config = small_config(number);
         config.max_window_bytes = 1;
@@ -369,7 +369,7 @@ fn entries_read_back_are_checked_against_the_log_of_now() {
     assert_eq!(cluster.sent().len(), 1, "and the right ones are sent");
     // The leader steps down while it reads entries from disk for a peer. When the read completes, the node does not send the entries.
     let mut cluster = leader_with_a_tiny_window();
-    cluster.ask(2, 1, 9, heartbeat_answer(0, 0));
+    cluster.ask(2, 1, 9, heartbeat_response(0, 0));
     cluster.step(1, fetched(entries));
     assert!(cluster.sent().is_empty());
     cluster.step(1, Input::Propose { ticket: 0, command: Bytes::new(), timestamp_ms: 0 });

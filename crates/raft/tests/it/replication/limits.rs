@@ -12,7 +12,7 @@ use crate::support::cluster::{Cluster, entries_of, id, small_config};
 
 /// A cluster of three nodes whose settings are modified by `change`. Node 1 leads.
 fn cluster_with(change: impl Fn(&mut Config)) -> Cluster {
-    let bootstrap = vec![Entry::bootstrap(Membership::of_voters((1..=3).map(id)))];
+    let bootstrap = vec![Entry::bootstrap(Membership::from_voters((1..=3).map(id)))];
     let mut cluster = Cluster::of_logs((1..=3).map(|number| {
         let mut config = small_config(number);
         change(&mut config);
@@ -115,13 +115,13 @@ fn the_window_in_memory_is_bounded() {
     }
     cluster.tick(20);
     assert_eq!(cluster.raft(1).commit_index(), Index(102));
-    let held = cluster.raft(3).status();
+    let last_acked = cluster.raft(3).status();
     assert!(
-        held.window_bytes > limit && held.window_bytes <= 2 * limit + 2_200,
+        last_acked.window_bytes > limit && last_acked.window_bytes <= 2 * limit + 2_200,
         "{} bytes",
-        held.window_bytes
+        last_acked.window_bytes
     );
-    assert!(held.last.index < Index(102));
+    assert!(last_acked.last.index < Index(102));
     cluster.slow_appliers.clear();
     cluster.apply(3);
     cluster.tick(200);

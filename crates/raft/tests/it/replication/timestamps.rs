@@ -2,9 +2,9 @@
 
 use bytes::Bytes;
 use quorate_raft::message::Message;
-use quorate_raft::ready::{Fact, Input};
+use quorate_raft::ready::{Input, RaftEvent};
 
-use crate::support::cluster::{Cluster, heartbeat_answer, id, small_config};
+use crate::support::cluster::{Cluster, heartbeat_response, id, small_config};
 
 /// The allowed clock skew in milliseconds: the default of `Config::max_clock_skew_ms`.
 const BOUND_MS: u64 = 1_000;
@@ -23,7 +23,7 @@ fn led(count: u64) -> Cluster {
 
 /// A peer answers `round` while its clock shows `wall_ms`.
 fn show(cluster: &mut Cluster, peer: u64, round: u64, wall_ms: u64) {
-    cluster.ask(peer, 1, 1, heartbeat_answer(round, wall_ms));
+    cluster.ask(peer, 1, 1, heartbeat_response(round, wall_ms));
 }
 
 /// The timestamp of an entry that the leader creates while its clock shows `own_ms`.
@@ -35,14 +35,14 @@ fn time_of_entry(cluster: &mut Cluster, own_ms: u64) -> u64 {
 /// Checks that a new entry gets the timestamp `expected` if the peers report the clocks `shown` and the leader's clock is `own`. All times are
 /// offsets from `NOON_MS`.
 fn check(shown: &[i64], own: i64, expected: Option<i64>) {
-    let at = |by_ms: i64| NOON_MS.saturating_add_signed(by_ms);
+    let at = |skew_ms: i64| NOON_MS.saturating_add_signed(skew_ms);
     let count = shown.len() as u64 + 1;
     let mut cluster = led(count);
     let before = cluster.node(1).written.entries.last().expect("a leader has a no-op").timestamp_ms;
     cluster.step(1, Input::Tick { elapsed: 1, wall_ms: at(own) });
     let round = 0;
-    for (peer, by_ms) in (2..).zip(shown) {
-        show(&mut cluster, peer, round, at(*by_ms));
+    for (peer, skew_ms) in (2..).zip(shown) {
+        show(&mut cluster, peer, round, at(*skew_ms));
     }
     let expected = expected.map_or(before, at);
     assert_eq!(time_of_entry(&mut cluster, at(own)), expected, "{shown:?} and {own}");
@@ -123,16 +123,16 @@ fn a_clock_that_is_off_is_told_once() {
         show(cluster, 2, round, wall_ms - late_ms);
         show(cluster, 3, round, (wall_ms - late_ms).saturating_add_signed(third));
     };
-    let before = cluster.node(1).facts.len();
+    let before = cluster.node(1).events.len();
     let third = YEAR_MS.cast_signed();
     for (late_ms, third) in [(0, 0), (5_000, 0), (0, third), (0, third), (0, 900), (0, 0), (0, 0)] {
         beat(&mut cluster, late_ms, third);
     }
-    let told: Vec<(u64, i64, bool)> = cluster.node(1).facts[before..]
+    let told: Vec<(u64, i64, bool)> = cluster.node(1).events[before..]
         .iter()
-        .filter_map(|fact| {
-            if let Fact::Clock { node, by_ms, is_off } = fact {
-                Some((node.get(), *by_ms, *is_off))
+        .filter_map(|event| {
+            if let RaftEvent::ClockSkew { node, skew_ms, exceeds_limit } = event {
+                Some((node.get(), *skew_ms, *exceeds_limit))
             } else {
                 None
             }

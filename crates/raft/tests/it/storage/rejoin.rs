@@ -8,10 +8,10 @@ use quorate_raft::status::Role;
 use crate::support::cluster::{Cluster, Disk, id};
 
 fn wipe(cluster: &mut Cluster, number: u64) {
-    let hard_state = HardState { behind: true, ..HardState::default() };
+    let hard_state = HardState { rolled_back: true, ..HardState::default() };
     // The key of the seals in heartbeats is lost with the disk.
-    cluster.nodes.get_mut(&id(number)).expect("the node exists").config.seal_key += 1;
-    cluster.put_back(number, Disk { hard_state, ..Disk::default() });
+    cluster.nodes.get_mut(&id(number)).expect("the node exists").config.mac_key += 1;
+    cluster.roll_back(number, Disk { hard_state, ..Disk::default() });
 }
 
 /// A cluster in which node 1 leads and has committed a command.
@@ -29,7 +29,7 @@ fn a_wiped_voter_rejoins_an_idle_cluster_through_a_new_entry() {
     let before = cluster.raft(1).last();
     wipe(&mut cluster, 2);
     cluster.tick(20);
-    assert!(!cluster.raft(2).is_behind());
+    assert!(!cluster.raft(2).is_rolled_back());
     assert!(cluster.raft(2).commit_index() > before.index);
     cluster.crash(1);
     cluster.tick(60);
@@ -45,11 +45,11 @@ fn a_leader_and_a_wiped_voter_are_no_quorum() {
     cluster.propose(1, b"b");
     cluster.tick(100);
     assert_eq!(cluster.raft(2).last(), cluster.raft(1).last(), "it has caught up with the leader");
-    assert!(cluster.raft(2).is_behind());
+    assert!(cluster.raft(2).is_rolled_back());
     assert_eq!(cluster.raft(1).commit_index(), committed);
     cluster.heal();
     cluster.tick(60);
-    assert!(!cluster.raft(2).is_behind());
+    assert!(!cluster.raft(2).is_rolled_back());
 }
 
 /// Node 2 elects node 3 and loses its disk. Node 1 has missed the election and still leads. It must not commit anything with node 2.
@@ -68,7 +68,7 @@ fn a_wiped_voter_does_not_help_the_leader_that_it_has_deposed() {
     cluster.propose(1, b"c");
     cluster.settle();
     cluster.tick(100);
-    assert!(cluster.raft(2).is_behind());
+    assert!(cluster.raft(2).is_rolled_back());
     assert_eq!(cluster.raft(1).commit_index(), committed);
 }
 
@@ -89,7 +89,7 @@ fn of_two_voters_either_may_be_wiped() {
         wipe(&mut cluster, wiped);
         cluster.tick(80);
         assert_eq!(cluster.leaders(), [other]);
-        assert!(!cluster.raft(wiped).is_behind());
+        assert!(!cluster.raft(wiped).is_rolled_back());
         assert_eq!(cluster.raft(other).commit_index(), cluster.raft(other).last().index);
     }
 }
@@ -98,14 +98,14 @@ fn of_two_voters_either_may_be_wiped() {
 /// vote, it could win a term that node 2 no longer knows of.
 #[test]
 fn a_candidate_that_is_given_entries_discards_its_votes() {
-    let mut cluster = Cluster::of_terms(&[&[1, 1], &[1], &[1, 1], &[1, 1], &[1]]).donating();
+    let mut cluster = Cluster::of_terms(&[&[1, 1], &[1], &[1, 1], &[1, 1], &[1]]).with_vote_catch_up();
     cluster.step(5, Input::Campaign);
     let term = cluster.raft(5).term();
     let requests = cluster.sent();
     for voter in [2, 3] {
         cluster.deliver(requests.iter().find(|request| request.to == id(voter)).unwrap().clone());
-        for answer in cluster.sent() {
-            cluster.deliver(answer);
+        for response in cluster.sent() {
+            cluster.deliver(response);
         }
     }
     assert_eq!(cluster.raft(5).last(), cluster.raft(3).last());

@@ -6,9 +6,9 @@
 use bytes::Bytes;
 use quorate_raft::config::Config;
 use quorate_raft::entry::{Entry, HardState, Membership, Payload};
-use quorate_raft::message::{Envelope, Ground, Message};
+use quorate_raft::message::{CampaignReason, Envelope, Message};
 use quorate_raft::raft::Raft;
-use quorate_raft::ready::{Fact, Fetch, FetchFor, Input, Ready};
+use quorate_raft::ready::{Fetch, FetchKind, Input, RaftEvent, Ready};
 use quorate_raft::status::Role;
 use quorate_raft::stored::Stored;
 use quorate_raft::types::{EntryId, Index, Term};
@@ -21,7 +21,7 @@ fn three(terms: &[u64]) -> Cluster {
 }
 
 fn is_whole(cluster: &Cluster, number: u64) -> bool {
-    cluster.node(number).disk.damaged.is_empty() && cluster.raft(number).status().damaged_len == 0
+    cluster.node(number).disk.damaged.is_empty() && cluster.raft(number).status().damaged_entries == 0
 }
 
 /// Whether a leader emerges within `ticks` ticks, and all nodes are then repaired and apply a new command.
@@ -119,15 +119,15 @@ fn a_damaged_node_votes_by_the_ids_of_its_log_and_never_stands() {
     assert_eq!(cluster.raft(2).role(), Role::Follower, "not even when it is told to");
     let term = cluster.raft(2).term().0;
     assert_eq!(term, 1);
-    let vote = |last| Message::VoteRequest { last, ground: Ground::Operator, two_voters: false };
-    let answer = |cluster: &mut Cluster, last, term| {
+    let vote = |last| Message::VoteRequest { last, reason: CampaignReason::Operator, two_voters: false };
+    let response = |cluster: &mut Cluster, last, term| {
         cluster.heal();
         let sent = cluster.ask(1, 2, term, vote(last));
         cluster.cut(2);
         sent.iter().any(|sent| sent.message == Message::VoteResponse { granted: true, wall_ms: 0 })
     };
-    assert!(!answer(&mut cluster, EntryId::new(1, 3), 5), "its log ends with 1:4");
-    assert!(answer(&mut cluster, EntryId::new(1, 4), 6));
+    assert!(!response(&mut cluster, EntryId::new(1, 3), 5), "its log ends with 1:4");
+    assert!(response(&mut cluster, EntryId::new(1, 4), 6));
 }
 
 /// A node neither acknowledges nor applies an entry that follows a damaged entry. This ensures that committed entries are durable on a quorum.
@@ -168,7 +168,7 @@ fn nothing_behind_a_hole_is_acknowledged_or_applied_before_it_is_whole() {
     let acknowledged = Message::AppendResponse { matched: Index(5) };
     assert!(cluster.sent().iter().any(|sent| sent.message == acknowledged));
     assert_eq!(cluster.node(3).apply_through, Index(5));
-    assert!(cluster.node(3).facts.contains(&Fact::Whole));
+    assert!(cluster.node(3).events.contains(&RaftEvent::RepairCompleted));
 }
 
 /// A follower has a damaged entry, and the leader sends an entry for the same index. If the terms are equal, the follower repairs its entry. If the
@@ -192,9 +192,9 @@ fn an_append_repairs_under_the_same_id_and_cuts_under_another() {
             sent.iter().any(|sent| sent.message == Message::AppendResponse { matched: Index(3) }),
             "{sent:?}"
         );
-        let cut = cluster.node(3).facts.contains(&Fact::Truncated { from: Index(3) });
+        let cut = cluster.node(3).events.contains(&RaftEvent::LogTruncated { from: Index(3) });
         assert_eq!(
-            (cluster.node(3).facts.contains(&Fact::Repaired { entries: 1, from: id(1) }), cut),
+            (cluster.node(3).events.contains(&RaftEvent::EntriesRepaired { entries: 1, from: id(1) }), cut),
             (repaired, !repaired)
         );
     }
@@ -207,7 +207,7 @@ fn a_lost_entry_that_nobody_else_holds_gives_way_to_the_next_leader() {
     let mut cluster = Cluster::of_terms(&[&[1, 1], &[1, 1], &[1, 1, 1, 1]]);
     cluster.damage(3, [4, 5]);
     assert!(serves(&mut cluster, 200));
-    assert!(cluster.node(3).facts.contains(&Fact::Truncated { from: Index(4) }));
+    assert!(cluster.node(3).events.contains(&RaftEvent::LogTruncated { from: Index(4) }));
 }
 
 /// The only intact copy of an entry is on a crashed node. The entry may be committed, so no leader is elected until that node returns.
@@ -232,22 +232,22 @@ fn a_lost_state_tells_what_is_committed() {
     while cluster.raft(1).role() != Role::Leader {
         assert!(cluster.deliver_one());
     }
-    let behind = |term, index| Message::RepairRequest {
+    let rolled_back = |term, index| Message::RepairRequest {
         wanted: Vec::new(),
-        state_behind: Some(EntryId::new(term, index)),
+        lost_snapshot: Some(EntryId::new(term, index)),
     };
     let mut ask = |message| {
         let term = cluster.raft(1).term();
         cluster.step(1, Input::Received(Envelope { from: id(3), to: id(1), term, message }));
         cluster.raft(1).commit_index()
     };
-    let before = ask(behind(2, 4));
+    let before = ask(rolled_back(2, 4));
     assert!(before < Index(4), "another entry stands there: {before}");
-    assert_eq!(ask(behind(1, 9)), before, "nothing stands there yet");
-    assert_eq!(ask(behind(1, 4)), Index(4));
-    assert_eq!(ask(behind(1, 3)), Index(4), "what is committed stays so");
+    assert_eq!(ask(rolled_back(1, 9)), before, "nothing stands there yet");
+    assert_eq!(ask(rolled_back(1, 4)), Index(4));
+    assert_eq!(ask(rolled_back(1, 3)), Index(4), "what is committed stays so");
     assert!(
-        cluster.node(1).facts.contains(&Fact::CommittedElsewhere { last: EntryId::new(1, 4), by: id(3) })
+        cluster.node(1).events.contains(&RaftEvent::CommitInferred { last: EntryId::new(1, 4), by: id(3) })
     );
 }
 
@@ -261,14 +261,15 @@ fn a_lost_state_commits_nothing_with_a_node_that_is_behind() {
         while cluster.raft(1).role() != Role::Leader {
             assert!(cluster.deliver_one());
         }
-        let (term, mut answer) = (cluster.raft(1).term().0, crate::support::cluster::heartbeat_answer(0, 0));
-        if let Message::HeartbeatResponse { loss, .. } = &mut answer {
-            *loss = loss_number;
+        let (term, mut response) =
+            (cluster.raft(1).term().0, crate::support::cluster::heartbeat_response(0, 0));
+        if let Message::HeartbeatResponse { rollback_id, .. } = &mut response {
+            *rollback_id = loss_number;
         }
-        cluster.ask(2, 1, term, answer);
+        cluster.ask(2, 1, term, response);
         cluster.ask(2, 1, term, Message::AppendResponse { matched: Index(4) });
-        let state_behind = Some(EntryId::new(1, 4));
-        cluster.ask(3, 1, term, Message::RepairRequest { wanted: Vec::new(), state_behind });
+        let lost_snapshot = Some(EntryId::new(1, 4));
+        cluster.ask(3, 1, term, Message::RepairRequest { wanted: Vec::new(), lost_snapshot });
         cluster.raft(1).commit_index()
     };
     assert_eq!(commit(0), Index(4));
@@ -306,24 +307,24 @@ fn a_peer_gives_back_what_fits_one_message_and_reads_for_one_at_a_time() {
         timestamp_ms: 0,
         uptime_ms: 0,
         payload: if index == 1 {
-            Entry::bootstrap(Membership::of_voters([1, 2, 3].map(id))).payload
+            Entry::bootstrap(Membership::from_voters([1, 2, 3].map(id))).payload
         } else {
             Payload::Command(Bytes::from_static(b"x"))
         },
     };
     let entries: Vec<Entry> = (1..=40).map(|index| entry(index, u64::from(index > 1))).collect();
-    let hard_state = HardState { term: Term(1), vote: None, behind: false };
-    let mut stored = Stored::of_entries(hard_state, entries.clone());
+    let hard_state = HardState { term: Term(1), vote: None, rolled_back: false };
+    let mut stored = Stored::from_entries(hard_state, entries.clone());
     stored.tail.drain(..30);
     let mut raft = Raft::new(Config { max_append_bytes: 500, ..small_config(1) }, stored);
     let mut ask = |from: u64, wanted: &[(u64, u64)]| {
         let wanted = wanted.iter().map(|(term, index)| EntryId::new(*term, *index)).collect();
-        let message = Message::RepairRequest { wanted, state_behind: None };
+        let message = Message::RepairRequest { wanted, lost_snapshot: None };
         raft.step(Input::Received(Envelope { from: id(from), to: id(1), term: Term(9), message }));
         assert_eq!(raft.term(), Term(1), "the term of a question means nothing");
         raft.ready()
     };
-    let given = |ready: &Ready| match &ready.send[..] {
+    let given = |ready: &Ready| match &ready.messages[..] {
         [Envelope { message: Message::RepairResponse { entries, snapshot: EntryId::ZERO }, .. }] => {
             entries.iter().map(|entry| entry.id.index.0).collect()
         }
@@ -333,15 +334,15 @@ fn a_peer_gives_back_what_fits_one_message_and_reads_for_one_at_a_time() {
     assert_eq!(given(&ask(2, &tail)), [31, 32, 33, 34, 35, 36, 37], "65 bytes each, 500 at most");
     let ready = ask(2, &[(2, 5), (0, 36), (1, 99)]);
     assert!(
-        given(&ready).is_empty() && ready.send.len() == 1 && ready.fetches.is_empty(),
+        given(&ready).is_empty() && ready.messages.len() == 1 && ready.fetches.is_empty(),
         "none of these is here"
     );
     let ready = ask(2, &[(1, 5), (1, 6), (1, 7), (1, 9)]);
     let fetch =
-        Fetch { peer: id(2), purpose: FetchFor::Repair, from: Index(5), through: Index(7), max_bytes: 500 };
+        Fetch { peer: id(2), purpose: FetchKind::Repair, from: Index(5), through: Index(7), max_bytes: 500 };
     assert_eq!(ready.fetches, [fetch]);
     let ready = ask(3, &[(1, 5)]);
-    assert!(ready.fetches.is_empty() && ready.send.is_empty(), "one read at a time: it asks again");
+    assert!(ready.fetches.is_empty() && ready.messages.is_empty(), "one read at a time: it asks again");
     raft.step(Input::FetchedForRepair { peer: id(2), entries: entries[4..7].to_vec() });
     assert_eq!(given(&raft.ready()), [5, 6, 7]);
 }

@@ -1,12 +1,12 @@
 //! A voter whose data directory is an older copy holds less than it acknowledged. It neither votes nor counts until it has caught up. Known bug Q01.
 
-use quorate_raft::mac::seal;
-use quorate_raft::message::{Envelope, Ground, Loss, Message};
+use quorate_raft::mac::mac;
+use quorate_raft::message::{CampaignReason, Envelope, Message, Rollback};
 use quorate_raft::raft::Raft;
-use quorate_raft::ready::{Fact, Input};
+use quorate_raft::ready::{Input, RaftEvent};
 use quorate_raft::types::{EntryId, Index, Term};
 
-use crate::support::cluster::{Cluster, heartbeat, heartbeat_answer, id};
+use crate::support::cluster::{Cluster, heartbeat, heartbeat_response, id};
 
 /// Builds a cluster in which node 2 has lost entries that it acknowledged. The steps are:
 ///
@@ -26,18 +26,18 @@ fn restored() -> Cluster {
     }
     cluster.tick(3);
     assert_eq!(cluster.raft(1).commit_index(), cluster.raft(2).last().index);
-    cluster.put_back(2, copy);
+    cluster.roll_back(2, copy);
     cluster
 }
 
-/// Builds a heartbeat that says that the receiver has acknowledged the entry `held`. Its keyed hash is valid, because all test nodes use the key 0.
-fn heartbeat_naming(commit: u64, held: EntryId) -> Message {
-    let (commit, seal) = (Index(commit), seal(0, [held.term.0, 0]));
-    Message::Heartbeat { commit, round: 90, asks_promise: false, held, seal, loss: None }
+/// Builds a heartbeat that says that the receiver has acknowledged the entry `last_acked`. Its keyed hash is valid, because all test nodes use the key 0.
+fn heartbeat_naming(commit: u64, last_acked: EntryId) -> Message {
+    let (commit, mac) = (Index(commit), mac(0, [last_acked.term.0, 0]));
+    Message::Heartbeat { commit, round: 90, requests_lease: false, last_acked, mac, rollback: None }
 }
 
-fn has_said(cluster: &Cluster, number: u64, fact: impl Fn(&Fact) -> bool) -> bool {
-    cluster.node(number).facts.iter().any(fact)
+fn has_said(cluster: &Cluster, number: u64, event: impl Fn(&RaftEvent) -> bool) -> bool {
+    cluster.node(number).events.iter().any(event)
 }
 
 /// A voter restored from an older copy catches up before it votes. The test cluster checks that each new leader holds all committed entries.
@@ -45,11 +45,11 @@ fn has_said(cluster: &Cluster, number: u64, fact: impl Fn(&Fact) -> bool) -> boo
 fn a_restored_voter_catches_up_before_it_votes_again() {
     let mut cluster = restored();
     cluster.tick(30);
-    assert!(cluster.raft(2).is_behind(), "nothing is committed without it");
+    assert!(cluster.raft(2).is_rolled_back(), "nothing is committed without it");
     let last = cluster.raft(1).last();
     cluster.heal();
     cluster.tick(12);
-    assert!(has_said(&cluster, 2, |fact| *fact == Fact::CaughtUp { through: last }));
+    assert!(has_said(&cluster, 2, |event| *event == RaftEvent::Rejoined { through: last }));
     cluster.crash(1);
     cluster.tick(60);
     assert_eq!(cluster.leaders().len(), 1);
@@ -60,14 +60,14 @@ fn a_restored_voter_catches_up_before_it_votes_again() {
 fn a_voter_that_is_behind_confirms_no_reads() {
     let mut cluster = restored();
     cluster.tick(2);
-    assert!(cluster.raft(2).is_behind());
+    assert!(cluster.raft(2).is_rolled_back());
     let ticket = cluster.next_ticket();
     cluster.step(1, Input::ReadIndex { ticket });
     cluster.settle();
     assert_eq!(cluster.node(1).reads, []);
     cluster.heal();
     cluster.tick(20);
-    assert!(!cluster.raft(2).is_behind());
+    assert!(!cluster.raft(2).is_rolled_back());
     assert_eq!(cluster.node(1).reads.len(), 1);
 }
 
@@ -79,7 +79,7 @@ fn without_the_leader_a_restored_voter_elects_nobody() {
     let last = cluster.raft(1).last();
     cluster.slow_disks.insert(id(2));
     cluster.tick(2);
-    // Node 2 persists its `behind` flag, but none of the entries that it receives afterwards.
+    // Node 2 persists its `rolled_back` flag, but none of the entries that it receives afterwards.
     cluster.persist(2, 1);
     cluster.crash(1);
     cluster.slow_disks.clear();
@@ -87,11 +87,11 @@ fn without_the_leader_a_restored_voter_elects_nobody() {
     cluster.restart(2);
     cluster.heal();
     cluster.tick(200);
-    assert!(cluster.raft(2).is_behind() && cluster.leaders().is_empty());
+    assert!(cluster.raft(2).is_rolled_back() && cluster.leaders().is_empty());
     cluster.restart(1);
     cluster.tick(60);
     assert_eq!(cluster.leaders(), [1]);
-    assert!(cluster.raft(3).last() > last && !cluster.raft(2).is_behind());
+    assert!(cluster.raft(3).last() > last && !cluster.raft(2).is_rolled_back());
 }
 
 /// Node 2 acknowledges an entry, and is then restored from a copy without it. The node must notice the loss although the entry is not committed yet.
@@ -105,9 +105,9 @@ fn the_loss_of_an_entry_is_noticed_before_the_entry_is_committed() {
     cluster.slow_disks.insert(id(1));
     cluster.propose(1, b"a");
     cluster.settle();
-    cluster.put_back(2, copy);
+    cluster.roll_back(2, copy);
     cluster.tick(3);
-    assert!(cluster.raft(2).is_behind());
+    assert!(cluster.raft(2).is_rolled_back());
 }
 
 /// Node 2 runs on an older copy of its data directory. Its last entry has index 3 and term 2. A heartbeat says that node 2 has acknowledged an entry
@@ -116,7 +116,7 @@ fn the_loss_of_an_entry_is_noticed_before_the_entry_is_committed() {
 fn a_heartbeat_that_shows_a_loss_commits_nothing() {
     let mut cluster = Cluster::of_terms(&[&[1], &[1, 2], &[1]]);
     cluster.ask(1, 2, 3, heartbeat_naming(3, EntryId::new(3, 3)));
-    assert!(cluster.raft(2).is_behind());
+    assert!(cluster.raft(2).is_rolled_back());
     assert_eq!(cluster.raft(2).commit_index(), Index(0));
 }
 
@@ -129,12 +129,12 @@ fn a_heartbeat_commits_no_entry_that_the_logs_may_not_share() {
     cluster.ask(2, 1, 2, Message::PreVoteResponse { granted: false });
     cluster.elect(1);
     assert_eq!(cluster.terms(2), [0, 1, 3]);
-    cluster.put_back(2, copy);
+    cluster.roll_back(2, copy);
     cluster.tick(20);
     assert_eq!(cluster.terms(2), [0, 1, 3, 3]);
 }
 
-/// A node persists its `behind` flag before it reports the data loss to the leader. Otherwise it could crash, forget the flag and vote.
+/// A node persists its `rolled_back` flag before it reports the data loss to the leader. Otherwise it could crash, forget the flag and vote.
 #[test]
 fn a_node_writes_its_loss_down_before_it_tells_the_leader() {
     for message in [heartbeat(0, 90), Message::TimeoutNow { round: 0 }] {
@@ -142,11 +142,11 @@ fn a_node_writes_its_loss_down_before_it_tells_the_leader() {
         cluster.elect(1);
         cluster.tick(5);
         cluster.slow_disks.insert(id(2));
-        cluster.step(2, Input::OlderCopy);
+        cluster.step(2, Input::RollbackDetected);
         assert_eq!(cluster.ask(1, 2, 1, message), []);
         cluster.persist(2, usize::MAX);
-        let answers = cluster.sent();
-        assert!(matches!(answers[0].message, Message::HeartbeatResponse { loss: 1.., .. }));
+        let responses = cluster.sent();
+        assert!(matches!(responses[0].message, Message::HeartbeatResponse { rollback_id: 1.., .. }));
     }
 }
 
@@ -154,30 +154,33 @@ fn a_node_writes_its_loss_down_before_it_tells_the_leader() {
 #[test]
 fn a_node_that_learns_of_its_loss_takes_back_the_vote_that_it_was_about_to_give() {
     let mut cluster = Cluster::new(3);
-    let message =
-        Message::VoteRequest { last: EntryId::new(0, 1), ground: Ground::Silence, two_voters: false };
+    let message = Message::VoteRequest {
+        last: EntryId::new(0, 1),
+        reason: CampaignReason::ElectionTimeout,
+        two_voters: false,
+    };
     let request = Envelope { from: id(3), to: id(2), term: Term(1), message };
-    cluster.turn(2, vec![Input::Received(request), Input::OlderCopy]);
+    cluster.turn(2, vec![Input::Received(request), Input::RollbackDetected]);
     assert_eq!(cluster.sent(), []);
 }
 
-/// A node that was restored from an older copy receives its lost entries again. It keeps its `behind` flag until these entries are on disk, because a
+/// A node that was restored from an older copy receives its lost entries again. It keeps its `rolled_back` flag until these entries are on disk, because a
 /// crash could lose them again.
 #[test]
 fn a_restored_voter_is_behind_until_the_missing_entries_are_on_its_disk() {
     let mut cluster = restored();
     cluster.slow_disks.insert(id(2));
     cluster.tick(2);
-    // Node 2 persists its `behind` flag, but none of the entries that it receives afterwards.
+    // Node 2 persists its `rolled_back` flag, but none of the entries that it receives afterwards.
     cluster.persist(2, 1);
     cluster.heal();
     cluster.tick(20);
     assert_eq!(cluster.raft(2).last(), cluster.raft(1).last());
-    assert!(cluster.raft(2).is_behind());
+    assert!(cluster.raft(2).is_rolled_back());
     cluster.slow_disks.clear();
     cluster.persist(2, usize::MAX);
     cluster.tick(20);
-    assert!(!cluster.raft(2).is_behind());
+    assert!(!cluster.raft(2).is_rolled_back());
 }
 
 /// A node reports a data loss, and then its delayed acknowledgement of the lost entries reaches the leader. The next heartbeat response corrects the
@@ -195,10 +198,10 @@ fn a_late_acknowledgement_does_not_keep_a_restored_voter_from_catching_up() {
     // Deliver node 2's outdated acknowledgement to the leader. The test helper `ask` first empties the network, so the entries that the leader has
     // just sent to node 2 are lost.
     cluster.ask(2, 1, 1, Message::AppendResponse { matched });
-    assert!(cluster.raft(2).is_behind());
+    assert!(cluster.raft(2).is_rolled_back());
     cluster.heal();
     cluster.tick(30);
-    assert!(!cluster.raft(2).is_behind());
+    assert!(!cluster.raft(2).is_rolled_back());
     assert_eq!(cluster.raft(2).last(), cluster.raft(1).last());
 }
 
@@ -215,12 +218,12 @@ fn a_late_answer_from_before_the_loss_does_not_end_it() {
     }
     cluster.propose(1, b"f");
     let (committed, last) = (cluster.raft(1).commit_index(), cluster.raft(1).last().index);
-    cluster.ask(2, 1, 1, heartbeat_answer(1, 0));
+    cluster.ask(2, 1, 1, heartbeat_response(1, 0));
     cluster.ask(2, 1, 1, Message::AppendResponse { matched: last });
     assert_eq!(cluster.raft(1).commit_index(), committed);
     cluster.heal();
     cluster.tick(30);
-    assert!(!cluster.raft(2).is_behind());
+    assert!(!cluster.raft(2).is_rolled_back());
     assert!(cluster.raft(1).commit_index() >= last);
 }
 
@@ -234,17 +237,18 @@ fn a_new_leader_gives_a_restored_voter_all_entries_before_it_counts() {
         cluster.deliver_one();
     }
     assert_eq!(cluster.raft(1).commit_index(), Index(0));
-    let Message::HeartbeatResponse { round, standing, wall_ms, features, promise_us, seal, .. } =
-        heartbeat_answer(0, 0)
+    let Message::HeartbeatResponse { round, health, wall_ms, features, promise_us, mac, .. } =
+        heartbeat_response(0, 0)
     else {
         unreachable!("it is the answer to a heartbeat")
     };
-    let told = Message::HeartbeatResponse { round, standing, wall_ms, features, promise_us, loss: 9, seal };
+    let told =
+        Message::HeartbeatResponse { round, health, wall_ms, features, promise_us, rollback_id: 9, mac };
     cluster.ask(2, 1, 2, told);
     cluster.step(1, Input::Tick { elapsed: 2, wall_ms: 0 });
     let through = cluster.raft(1).last();
-    let told = Some(Loss { number: 9, through });
-    let tells = |sent: Envelope| matches!(sent.message, Message::Heartbeat { loss, .. } if loss == told);
+    let told = Some(Rollback { id: 9, rejoin_at: through });
+    let tells = |sent: Envelope| matches!(sent.message, Message::Heartbeat { rollback: rollback_id, .. } if rollback_id == told);
     assert!(cluster.sent().into_iter().any(tells));
 }
 
@@ -254,7 +258,7 @@ fn restored_to_the_term_before() -> Cluster {
     let copy = cluster.node(2).disk.clone();
     cluster.elect(1);
     cluster.tick(5);
-    cluster.put_back(2, copy);
+    cluster.roll_back(2, copy);
     cluster.tick(3);
     cluster
 }
@@ -262,7 +266,7 @@ fn restored_to_the_term_before() -> Cluster {
 #[test]
 fn a_restored_voter_believes_the_leader_of_a_term_that_it_has_forgotten() {
     let cluster = restored_to_the_term_before();
-    assert!(cluster.raft(2).is_behind());
+    assert!(cluster.raft(2).is_rolled_back());
 }
 
 /// A voter is restored from an older copy of its disk, so it forgets its vote in term 1. After it has caught up, it must refuse other candidates in
@@ -271,12 +275,16 @@ fn a_restored_voter_believes_the_leader_of_a_term_that_it_has_forgotten() {
 fn a_restored_voter_that_has_caught_up_gives_no_second_vote_in_the_term() {
     let mut cluster = restored_to_the_term_before();
     cluster.tick(20);
-    assert!(!cluster.raft(2).is_behind());
+    assert!(!cluster.raft(2).is_rolled_back());
     cluster.crash(2);
     cluster.restart(2);
-    let vote = Message::VoteRequest { last: EntryId::new(1, 99), ground: Ground::Silence, two_voters: false };
-    let answers = cluster.ask(3, 2, 1, vote);
-    assert!(matches!(answers[0].message, Message::VoteResponse { granted: false, .. }));
+    let vote = Message::VoteRequest {
+        last: EntryId::new(1, 99),
+        reason: CampaignReason::ElectionTimeout,
+        two_voters: false,
+    };
+    let responses = cluster.ask(3, 2, 1, vote);
+    assert!(matches!(responses[0].message, Message::VoteResponse { granted: false, .. }));
 }
 
 /// A peer reports that the node's data directory is an older copy. The node refuses to vote until it has caught up.
@@ -285,13 +293,17 @@ fn a_node_that_its_peers_call_an_older_copy_is_behind() {
     let mut cluster = Cluster::new(3);
     cluster.elect(1);
     cluster.tick(5);
-    cluster.step(2, Input::OlderCopy);
-    assert!(cluster.raft(2).is_behind_durably());
-    let vote = Message::VoteRequest { last: EntryId::new(7, 9), ground: Ground::Operator, two_voters: false };
-    let answers = cluster.ask(3, 2, 7, vote);
-    assert!(matches!(answers[0].message, Message::VoteResponse { granted: false, .. }));
+    cluster.step(2, Input::RollbackDetected);
+    assert!(cluster.raft(2).is_durably_rolled_back());
+    let vote = Message::VoteRequest {
+        last: EntryId::new(7, 9),
+        reason: CampaignReason::Operator,
+        two_voters: false,
+    };
+    let responses = cluster.ask(3, 2, 7, vote);
+    assert!(matches!(responses[0].message, Message::VoteResponse { granted: false, .. }));
     cluster.tick(60);
-    assert!(!cluster.raft(2).is_behind());
+    assert!(!cluster.raft(2).is_rolled_back());
 }
 
 /// A heartbeat can claim that a node has lost acknowledged entries. The node believes the claim only if the heartbeat also returns a keyed hash
@@ -303,24 +315,24 @@ fn a_loss_is_believed_only_with_the_seal_of_this_node() {
     cluster.elect(1);
     cluster.tick(5);
     let last = cluster.raft(2).last();
-    let held = EntryId { term: last.term, index: last.index.next() };
-    let claim = |seal| Message::Heartbeat {
+    let last_acked = EntryId { term: last.term, index: last.index.next() };
+    let claim = |mac| Message::Heartbeat {
         commit: Index(0),
         round: 90,
-        asks_promise: false,
-        held,
-        seal,
-        loss: None,
+        requests_lease: false,
+        last_acked,
+        mac,
+        rollback: None,
     };
     for (from, term) in [(1, 1), (3, 2)] {
         assert!(cluster.ask(from, 2, term, claim(7)).is_empty());
-        assert!(!cluster.raft(2).is_behind() && cluster.raft(2).term().0 == 1);
+        assert!(!cluster.raft(2).is_rolled_back() && cluster.raft(2).term().0 == 1);
     }
-    cluster.ask(1, 2, 1, claim(seal(0, [1, 0])));
-    assert!(cluster.raft(2).is_behind());
+    cluster.ask(1, 2, 1, claim(mac(0, [1, 0])));
+    assert!(cluster.raft(2).is_rolled_back());
 }
 
-/// A node reports a data loss, and the leader answers with the entry up to which the node must catch up. The node clears its `behind` flag only if
+/// A node reports a data loss, and the leader answers with the entry up to which the node must catch up. The node clears its `rolled_back` flag only if
 /// all of these are true:
 /// - The answer belongs to the node's latest report.
 /// - The node holds that entry, and knows that it is committed.
@@ -329,37 +341,37 @@ fn only_the_answer_to_its_own_loss_ends_it() {
     let mut cluster = Cluster::new(3);
     cluster.elect(1);
     cluster.tick(5);
-    cluster.step(2, Input::OlderCopy);
+    cluster.step(2, Input::RollbackDetected);
     let last = cluster.raft(2).last();
-    let heartbeat = |loss| Message::Heartbeat {
+    let heartbeat = |rollback_id| Message::Heartbeat {
         commit: Index(0),
         round: 90,
-        asks_promise: false,
-        held: EntryId::ZERO,
-        seal: 0,
-        loss,
+        requests_lease: false,
+        last_acked: EntryId::ZERO,
+        mac: 0,
+        rollback: rollback_id,
     };
     let told = |cluster: &mut Cluster| {
-        let answers = cluster.ask(1, 2, 1, heartbeat(None));
-        let Message::HeartbeatResponse { loss, .. } = answers[0].message else {
+        let responses = cluster.ask(1, 2, 1, heartbeat(None));
+        let Message::HeartbeatResponse { rollback_id, .. } = responses[0].message else {
             panic!("a heartbeat is answered")
         };
-        loss
+        rollback_id
     };
     let number = told(&mut cluster);
-    cluster.ask(1, 2, 1, heartbeat(Some(Loss { number: number + 1, through: last })));
-    assert!(cluster.raft(2).is_behind(), "another loss");
+    cluster.ask(1, 2, 1, heartbeat(Some(Rollback { id: number + 1, rejoin_at: last })));
+    assert!(cluster.raft(2).is_rolled_back(), "another loss");
     let later = EntryId { term: last.term, index: last.index.next() };
-    cluster.ask(1, 2, 1, heartbeat(Some(Loss { number, through: later })));
-    assert!(cluster.raft(2).is_behind(), "an entry is missing");
+    cluster.ask(1, 2, 1, heartbeat(Some(Rollback { id: number, rejoin_at: later })));
+    assert!(cluster.raft(2).is_rolled_back(), "an entry is missing");
     cluster.slow_disks.insert(id(2));
-    cluster.ask(1, 2, 1, heartbeat(Some(Loss { number, through: last })));
-    assert!(!cluster.raft(2).is_behind());
-    // The node has caught up, but its status must show `behind` until the cleared flag is on disk. An operator who restores several nodes from
+    cluster.ask(1, 2, 1, heartbeat(Some(Rollback { id: number, rejoin_at: last })));
+    assert!(!cluster.raft(2).is_rolled_back());
+    // The node has caught up, but its status must show `rolled_back` until the cleared flag is on disk. An operator who restores several nodes from
     // backups checks this status before restoring the next node. Known bug Q24.
-    assert!(cluster.raft(2).status().behind, "after a crash now, the node would be behind again");
+    assert!(cluster.raft(2).status().rolled_back, "after a crash now, the node would be behind again");
     cluster.persist(2, usize::MAX);
-    assert!(!cluster.raft(2).status().behind);
+    assert!(!cluster.raft(2).status().rolled_back);
 }
 
 /// Regression test: a node voted for itself and learned of its data loss in the same turn. It still persisted that vote, although the lost data
@@ -370,9 +382,9 @@ fn a_vote_that_was_dropped_with_the_promises_is_not_written() {
     cluster.elect(1);
     cluster.tick(5);
     let before = cluster.raft(2).status();
-    cluster.turn(2, vec![Input::Campaign, Input::OlderCopy]);
+    cluster.turn(2, vec![Input::Campaign, Input::RollbackDetected]);
     let after = cluster.raft(2).status();
-    assert!(after.behind && after.term > before.term);
+    assert!(after.rolled_back && after.term > before.term);
     assert_eq!(after.vote, None);
 }
 
@@ -386,11 +398,11 @@ fn of_two_voters_the_one_that_is_behind_elects_the_other() {
     let copy = cluster.node(1).disk.clone();
     cluster.propose(1, b"a");
     cluster.tick(5);
-    cluster.put_back(1, copy);
-    cluster.step(1, Input::OlderCopy);
+    cluster.roll_back(1, copy);
+    cluster.step(1, Input::RollbackDetected);
     cluster.tick(60);
     assert_eq!(cluster.leaders(), [2]);
-    assert!(!cluster.raft(1).is_behind());
+    assert!(!cluster.raft(1).is_rolled_back());
 }
 
 /// A restarted node waits before it votes. This gives the peers time to report that the node's data directory is an older copy.
@@ -399,13 +411,16 @@ fn a_restarted_voter_votes_when_all_others_have_accepted_it_or_after_an_election
     let granted = |prepare: &dyn Fn(&mut Cluster)| {
         let mut cluster = Cluster::new(3);
         cluster.crash(2);
-        cluster.nodes.get_mut(&id(2)).unwrap().config.greeting_ticks = 10;
+        cluster.nodes.get_mut(&id(2)).unwrap().config.startup_grace_ticks = 10;
         cluster.restart(2);
         prepare(&mut cluster);
-        let vote =
-            Message::VoteRequest { last: EntryId::new(0, 1), ground: Ground::Silence, two_voters: false };
-        let answers = cluster.ask(1, 2, 5, vote);
-        matches!(answers[0].message, Message::VoteResponse { granted: true, .. })
+        let vote = Message::VoteRequest {
+            last: EntryId::new(0, 1),
+            reason: CampaignReason::ElectionTimeout,
+            two_voters: false,
+        };
+        let responses = cluster.ask(1, 2, 5, vote);
+        matches!(responses[0].message, Message::VoteResponse { granted: true, .. })
     };
     let accept = |cluster: &mut Cluster, by| cluster.step(2, Input::Accepted { by: id(by) });
     let wait = |cluster: &mut Cluster, elapsed| cluster.step(2, Input::Tick { elapsed, wall_ms: 0 });
@@ -423,7 +438,7 @@ fn a_restarted_voter_votes_when_all_others_have_accepted_it_or_after_an_election
 #[test]
 fn a_single_voter_does_not_wait() {
     let mut cluster = Cluster::new(1);
-    cluster.nodes.get_mut(&id(1)).unwrap().config.greeting_ticks = 10;
+    cluster.nodes.get_mut(&id(1)).unwrap().config.startup_grace_ticks = 10;
     cluster.crash(1);
     cluster.restart(1);
     cluster.step(1, Input::Campaign);

@@ -9,10 +9,10 @@ use quorate_raft::config::Config;
 use quorate_raft::entry::{Entry, HardState, Membership, Payload};
 use quorate_raft::invariants;
 use quorate_raft::level::Level;
-use quorate_raft::message::{Envelope, Message, Standing};
+use quorate_raft::message::{Envelope, Message, PeerHealth};
 use quorate_raft::quorum;
 use quorate_raft::raft::Raft;
-use quorate_raft::ready::{ClusterEnd, Durable, Fact, Fetch, FetchFor, Input, Ready, Refusal, Write};
+use quorate_raft::ready::{AdminOutcome, Durable, Fetch, FetchKind, Input, RaftEvent, Ready, Refusal, Write};
 use quorate_raft::status::Role;
 use quorate_raft::stored::Stored;
 use quorate_raft::types::{EntryId, Index, NodeId, Term};
@@ -23,22 +23,22 @@ pub(crate) fn id(number: u64) -> NodeId {
 }
 
 /// The response of a follower to the heartbeat of `round`, when its wall clock shows `wall_ms` (0: unknown).
-pub(crate) fn heartbeat_answer(round: u64, wall_ms: u64) -> Message {
+pub(crate) fn heartbeat_response(round: u64, wall_ms: u64) -> Message {
     Message::HeartbeatResponse {
         round,
-        standing: Standing::default(),
+        health: PeerHealth::default(),
         wall_ms,
         features: Level::default(),
         promise_us: 0,
-        loss: 0,
-        seal: 0,
+        rollback_id: 0,
+        mac: 0,
     }
 }
 
 /// A heartbeat with the given commit index and round. The heartbeat does not claim that the follower has acknowledged any entry.
 pub(crate) fn heartbeat(commit: u64, round: u64) -> Message {
-    let (commit, held) = (Index(commit), EntryId::ZERO);
-    Message::Heartbeat { commit, round, asks_promise: false, held, seal: 0, loss: None }
+    let (commit, last_acked) = (Index(commit), EntryId::ZERO);
+    Message::Heartbeat { commit, round, requests_lease: false, last_acked, mac: 0, rollback: None }
 }
 
 /// The contents of a node's disk.
@@ -57,12 +57,12 @@ impl Disk {
             self.hard_state = hard_state;
         }
         for entry in &write.repaired {
-            let lost = &self.entries[place(entry.id.index)];
+            let lost = &self.entries[position(entry.id.index)];
             assert_eq!(lost, entry, "what comes back is what was lost");
             assert!(self.damaged.remove(&entry.id.index.0), "only what is damaged is repaired");
         }
         if let Some(first) = write.entries.first() {
-            let keep = place(first.id.index);
+            let keep = position(first.id.index);
             assert!(keep <= self.entries.len(), "a write leaves no gap");
             self.entries.truncate(keep);
             self.damaged.retain(|index| *index < first.id.index.0);
@@ -72,7 +72,7 @@ impl Disk {
 
     /// The state that a starting node recovers from this disk.
     fn stored(&self) -> Stored {
-        let mut stored = Stored::of_entries(self.hard_state, self.entries.clone());
+        let mut stored = Stored::from_entries(self.hard_state, self.entries.clone());
         let is_damaged = |index: Index| self.damaged.contains(&index.0);
         stored.memberships.retain(|(index, _)| !is_damaged(*index));
         stored.damaged =
@@ -84,12 +84,12 @@ impl Disk {
     }
 
     fn holds(&self, entry: EntryId) -> bool {
-        entry == EntryId::ZERO || self.entries.get(place(entry.index)).is_some_and(|own| own.id == entry)
+        entry == EntryId::ZERO || self.entries.get(position(entry.index)).is_some_and(|own| own.id == entry)
     }
 }
 
 /// Converts a log index (counted from 1) to a `Vec` index (counted from 0).
-fn place(index: Index) -> usize {
+fn position(index: Index) -> usize {
     usize::try_from(index.0 - 1).expect("test logs are short")
 }
 
@@ -111,8 +111,8 @@ pub(crate) struct Node {
     pub(crate) refused: Vec<(u64, Refusal)>,
     pub(crate) reads: Vec<(u64, Index)>,
     pub(crate) leased: Vec<(u64, Index)>,
-    pub(crate) ended: Vec<(u64, ClusterEnd)>,
-    pub(crate) facts: Vec<Fact>,
+    pub(crate) ended: Vec<(u64, AdminOutcome)>,
+    pub(crate) events: Vec<RaftEvent>,
 }
 
 /// A test cluster: the nodes, the network between them, and the history for the safety checks.
@@ -140,13 +140,13 @@ pub(crate) struct Cluster {
     read_floors: BTreeMap<u64, Index>,
 }
 
-/// A configuration with short timeouts. Voters send no missing entries to candidates (`donation`), so tests see the voting rules of plain Raft.
+/// A configuration with short timeouts. Voters send no missing entries to candidates (`vote_catch_up`), so tests see the voting rules of plain Raft.
 pub(crate) fn small_config(node: u64) -> Config {
     Config {
         seed: node,
         election_timeout_ticks: 10,
         heartbeat_ticks: 2,
-        donation: false,
+        vote_catch_up: false,
         ..Config::new(id(node))
     }
 }
@@ -154,7 +154,7 @@ pub(crate) fn small_config(node: u64) -> Config {
 impl Cluster {
     /// A cluster of `count` voters that all start with the same bootstrap entry.
     pub(crate) fn new(count: u64) -> Cluster {
-        let membership = Membership::of_voters((1..=count).map(id));
+        let membership = Membership::from_voters((1..=count).map(id));
         let bootstrap = vec![Entry::bootstrap(membership)];
         Cluster::of_logs(
             (1..=count).map(|node| (small_config(node), HardState::default(), bootstrap.clone())),
@@ -180,7 +180,7 @@ impl Cluster {
                 reads: Vec::new(),
                 leased: Vec::new(),
                 ended: Vec::new(),
-                facts: Vec::new(),
+                events: Vec::new(),
             };
             (node.config.node, node)
         };
@@ -209,10 +209,10 @@ impl Cluster {
     /// with the same index and term are identical on all nodes. The current term of each node is the term of its last entry.
     pub(crate) fn of_terms(logs: &[&[u64]]) -> Cluster {
         let members = 1..=logs.len() as u64;
-        let bootstrap = Entry::bootstrap(Membership::of_voters(members.clone().map(id)));
+        let bootstrap = Entry::bootstrap(Membership::from_voters(members.clone().map(id)));
         Cluster::of_logs(members.zip(logs).map(|(node, terms)| {
-            let entry = |(place, term): (usize, &u64)| Entry {
-                id: EntryId::new(*term, place as u64 + 2),
+            let entry = |(position, term): (usize, &u64)| Entry {
+                id: EntryId::new(*term, position as u64 + 2),
                 timestamp_ms: 0,
                 uptime_ms: 0,
                 payload: Payload::Command(Bytes::from(vec![b'x'; usize::try_from(*term).expect("small")])),
@@ -220,14 +220,14 @@ impl Cluster {
             let entries =
                 std::iter::once(bootstrap.clone()).chain(terms.iter().enumerate().map(entry)).collect();
             let term = Term(terms.last().copied().unwrap_or(0));
-            (small_config(node), HardState { term, vote: None, behind: false }, entries)
+            (small_config(node), HardState { term, vote: None, rolled_back: false }, entries)
         }))
     }
 
-    /// Turns on `Config::donation` at all nodes, and restarts them.
-    pub(crate) fn donating(mut self) -> Cluster {
+    /// Turns on `Config::vote_catch_up` at all nodes, and restarts them.
+    pub(crate) fn with_vote_catch_up(mut self) -> Cluster {
         for number in self.numbers() {
-            self.nodes.get_mut(&id(number)).expect("the node exists").config.donation = true;
+            self.nodes.get_mut(&id(number)).expect("the node exists").config.vote_catch_up = true;
             self.crash(number);
             self.restart(number);
         }
@@ -275,20 +275,20 @@ impl Cluster {
         let ready = node.raft.ready();
         invariants::check(&node.raft);
         invariants::check_step(&before, &node.raft);
-        self.carry_out(number, ready);
+        self.handle_ready(number, ready);
     }
 
-    fn carry_out(&mut self, number: u64, ready: Ready) {
+    fn handle_ready(&mut self, number: u64, ready: Ready) {
         let node = self.nodes.get_mut(&id(number)).expect("the node exists");
         if let Some(write) = &ready.write {
             node.written.write(write);
         }
-        for fact in &ready.facts {
-            if let Fact::BecameLeader(term) = fact {
+        for event in &ready.events {
+            if let RaftEvent::BecameLeader(term) = event {
                 let first = *self.leaders.entry(*term).or_insert(id(number));
                 assert_eq!(first, id(number), "election safety: a term has one leader");
                 for (index, entry) in &self.applied {
-                    let own = node.written.entries.get(place(*index));
+                    let own = node.written.entries.get(position(*index));
                     assert_eq!(
                         own,
                         Some(entry),
@@ -298,7 +298,7 @@ impl Cluster {
                 }
             }
         }
-        for (ticket, index) in ready.reads.iter().chain(&ready.leased) {
+        for (ticket, index) in ready.reads.iter().chain(&ready.lease_reads) {
             let floor = self.read_floors.remove(ticket).expect("a read is served once");
             assert!(
                 *index >= floor,
@@ -308,13 +308,13 @@ impl Cluster {
         node.accepted.extend(ready.accepted);
         node.refused.extend(ready.refused);
         node.reads.extend(ready.reads);
-        node.leased.extend(ready.leased);
-        node.ended.extend(ready.ended);
-        node.facts.extend(ready.facts);
+        node.leased.extend(ready.lease_reads);
+        node.ended.extend(ready.admin_outcomes);
+        node.events.extend(ready.events);
         node.writes.extend(ready.write);
         node.fetches.extend(ready.fetches);
         node.apply_through = ready.apply_through;
-        self.put_on_network(ready.send);
+        self.put_on_network(ready.messages);
         if !self.slow_appliers.contains(&id(number)) {
             self.apply(number);
             self.serve_fetches(number);
@@ -330,8 +330,13 @@ impl Cluster {
         if raft.role() != Role::Leader || raft.commit_index() == before {
             return;
         }
-        let entry =
-            self.node(number).written.entries.get(place(raft.commit_index())).expect("it was handed out").id;
+        let entry = self
+            .node(number)
+            .written
+            .entries
+            .get(position(raft.commit_index()))
+            .expect("it was handed out")
+            .id;
         let holds = |node| self.nodes.get(&node).is_some_and(|node| node.disk.holds(entry));
         let membership = raft.membership();
         assert!(
@@ -364,7 +369,7 @@ impl Cluster {
         let from = node.raft.status().applied.next();
         for index in from.0..=node.apply_through.0 {
             assert!(!node.disk.damaged.contains(&index), "no damaged entry is applied");
-            let entry = &node.disk.entries[place(Index(index))];
+            let entry = &node.disk.entries[position(Index(index))];
             let first = self.applied.entry(entry.id.index).or_insert_with(|| entry.clone());
             assert_eq!(first, entry, "state machine safety: one entry for each index, ever");
         }
@@ -377,7 +382,7 @@ impl Cluster {
     pub(crate) fn serve_fetches(&mut self, number: u64) {
         while let Some(fetch) = self.nodes.get_mut(&id(number)).expect("the node exists").fetches.pop_front()
         {
-            let entries = &self.node(number).disk.entries[place(fetch.from)..=place(fetch.through)];
+            let entries = &self.node(number).disk.entries[position(fetch.from)..=position(fetch.through)];
             let count = (fetch.max_bytes / 100).clamp(1, entries.len());
             let entries = entries[..count].to_vec();
             let damaged = &self.node(number).disk.damaged;
@@ -390,8 +395,8 @@ impl Cluster {
             self.step(
                 number,
                 match fetch.purpose {
-                    FetchFor::Append => Input::Fetched { peer, entries },
-                    FetchFor::Repair => Input::FetchedForRepair { peer, entries },
+                    FetchKind::Append => Input::Fetched { peer, entries },
+                    FetchKind::Repair => Input::FetchedForRepair { peer, entries },
                 },
             );
         }
@@ -507,7 +512,7 @@ impl Cluster {
     }
 
     /// Starts a node with an older copy of its disk.
-    pub(crate) fn put_back(&mut self, number: u64, copy: Disk) {
+    pub(crate) fn roll_back(&mut self, number: u64, copy: Disk) {
         self.crash(number);
         self.nodes.get_mut(&id(number)).expect("the node exists").disk = copy;
         self.restart(number);
@@ -540,7 +545,7 @@ impl Cluster {
     pub(crate) fn check_logs_match(&self) {
         for (a, b) in self.nodes.values().flat_map(|a| self.nodes.values().map(move |b| (a, b))) {
             let (a, b) = (&a.written.entries, &b.written.entries);
-            let same = a.iter().zip(b).rposition(|(x, y)| x.id == y.id).map_or(0, |place| place + 1);
+            let same = a.iter().zip(b).rposition(|(x, y)| x.id == y.id).map_or(0, |position| position + 1);
             assert_eq!(a[..same], b[..same], "log matching");
         }
     }

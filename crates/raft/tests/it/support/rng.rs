@@ -1,14 +1,14 @@
 //! Random numbers for a seeded run: SplitMix64.
 
 /// A seeded pseudo-random number generator for tests.
-pub(crate) struct Chance {
+pub(crate) struct TestRng {
     sum: u64,
 }
 
-impl Chance {
+impl TestRng {
     /// Creates a generator. Equal seeds give equal numbers.
-    pub(crate) fn new(seed: u64) -> Chance {
-        Chance { sum: seed }
+    pub(crate) fn new(seed: u64) -> TestRng {
+        TestRng { sum: seed }
     }
 
     /// The next 64 random bits.

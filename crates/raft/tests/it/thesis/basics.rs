@@ -2,12 +2,12 @@
 
 use bytes::Bytes;
 use quorate_raft::entry::{Entry, Payload};
-use quorate_raft::message::{Ground, Message};
-use quorate_raft::ready::{Fact, Input};
+use quorate_raft::message::{CampaignReason, Message};
+use quorate_raft::ready::{Input, RaftEvent};
 use quorate_raft::status::Role;
 use quorate_raft::types::{EntryId, Index, Term};
 
-use crate::support::cluster::{Cluster, heartbeat, heartbeat_answer, id, small_config};
+use crate::support::cluster::{Cluster, heartbeat, heartbeat_response, id, small_config};
 
 /// An entry with a command, for requests that a test makes by hand.
 pub(crate) fn entry(term: u64, index: u64) -> Entry {
@@ -23,7 +23,7 @@ pub(crate) fn entry(term: u64, index: u64) -> Entry {
 fn s3_3_a_newer_term_is_adopted_and_a_leader_steps_down_for_it() {
     let mut cluster = Cluster::new(3);
     cluster.elect(1);
-    cluster.ask(2, 1, 7, heartbeat_answer(0, 0));
+    cluster.ask(2, 1, 7, heartbeat_response(0, 0));
     assert_eq!((cluster.raft(1).role(), cluster.raft(1).term()), (Role::Follower, Term(7)));
     assert_eq!(cluster.node(1).disk.hard_state.term, Term(7));
 }
@@ -35,14 +35,18 @@ fn s3_3_a_request_of_an_older_term_is_refused_with_the_newer_one_and_changes_not
     cluster.elect(2);
     let before = cluster.raft(3).status();
     for message in [
-        Message::VoteRequest { last: EntryId::new(1, 99), ground: Ground::Operator, two_voters: false },
+        Message::VoteRequest {
+            last: EntryId::new(1, 99),
+            reason: CampaignReason::Operator,
+            two_voters: false,
+        },
         Message::PreVoteRequest { last: EntryId::new(1, 99), two_voters: false },
         Message::AppendRequest { prev: EntryId::new(0, 1), entries: vec![entry(1, 2)], commit: Index(2) },
         heartbeat(9, 1),
     ] {
-        let answers = cluster.ask(1, 3, 1, message.clone());
-        assert_eq!(answers.len(), 1, "{message:?}");
-        assert_eq!((answers[0].to, answers[0].term), (id(1), Term(2)), "{message:?}");
+        let responses = cluster.ask(1, 3, 1, message.clone());
+        assert_eq!(responses.len(), 1, "{message:?}");
+        assert_eq!((responses[0].to, responses[0].term), (id(1), Term(2)), "{message:?}");
         assert_eq!(cluster.raft(3).status(), before, "{message:?}");
     }
 }
@@ -59,7 +63,7 @@ fn s3_3_an_answer_of_an_older_term_is_dropped() {
         Message::PreVoteResponse { granted: false },
         Message::AppendResponse { matched: Index(99) },
         Message::AppendRejected { prev: Index(2), hint: EntryId::ZERO },
-        heartbeat_answer(99, 0),
+        heartbeat_response(99, 0),
     ] {
         assert!(cluster.ask(3, 1, 2, message).is_empty());
         assert_eq!(cluster.raft(1).status(), before);
@@ -125,7 +129,11 @@ fn s3_4_a_candidate_raises_its_term_votes_for_itself_and_asks_all_voters() {
     let requests = cluster.sent();
     assert_eq!(requests.iter().map(|envelope| envelope.to).collect::<Vec<_>>(), [id(2), id(3)]);
     assert!(requests.iter().all(|envelope| envelope.message
-        == Message::VoteRequest { last: EntryId::new(0, 1), ground: Ground::Operator, two_voters: false }));
+        == Message::VoteRequest {
+            last: EntryId::new(0, 1),
+            reason: CampaignReason::Operator,
+            two_voters: false
+        }));
 }
 
 #[test]
@@ -133,13 +141,13 @@ fn s3_4_a_vote_is_given_to_the_first_candidate_of_a_term_only_also_after_a_resta
     let mut cluster = Cluster::new(3);
     let last = EntryId::new(0, 1);
     let granted = |cluster: &mut Cluster, candidate: u64, term: u64| {
-        let answers = cluster.ask(
+        let responses = cluster.ask(
             candidate,
             3,
             term,
-            Message::VoteRequest { last, ground: Ground::Silence, two_voters: false },
+            Message::VoteRequest { last, reason: CampaignReason::ElectionTimeout, two_voters: false },
         );
-        matches!(answers[0].message, Message::VoteResponse { granted: true, wall_ms: 0 })
+        matches!(responses[0].message, Message::VoteResponse { granted: true, wall_ms: 0 })
     };
     assert!(granted(&mut cluster, 1, 1));
     assert!(!granted(&mut cluster, 2, 1), "the vote of term 1 is gone");
@@ -271,16 +279,16 @@ fn s3_5_entries_are_taken_only_behind_the_entry_that_they_follow() {
         let entries = if prev_index == 0 { cluster.node(1).disk.entries.clone() } else { vec![next] };
         let prev = EntryId::new(prev_term, prev_index);
         let request = Message::AppendRequest { prev, entries, commit: Index(0) };
-        let answers = cluster.ask(1, 2, 6, request);
-        let answer = if let Message::AppendRejected { prev, hint } = answers[0].message {
+        let responses = cluster.ask(1, 2, 6, request);
+        let response = if let Message::AppendRejected { prev, hint } = responses[0].message {
             assert_eq!(prev.0, prev_index, "the refusal names the question");
             Err((hint.term.0, hint.index.0))
-        } else if let Message::AppendResponse { matched } = answers[0].message {
+        } else if let Message::AppendResponse { matched } = responses[0].message {
             Ok(matched.0)
         } else {
-            panic!("no answer to an append request: {answers:?}")
+            panic!("no answer to an append request: {responses:?}")
         };
-        assert_eq!(answer, expected, "{prev}");
+        assert_eq!(response, expected, "{prev}");
     }
 }
 
@@ -315,7 +323,7 @@ fn s3_5_figure_7_all_followers_end_with_the_leaders_log() {
         .numbers()
         .into_iter()
         .filter(|number| {
-            cluster.node(*number).facts.iter().any(|fact| matches!(fact, Fact::Truncated { .. }))
+            cluster.node(*number).events.iter().any(|event| matches!(event, RaftEvent::LogTruncated { .. }))
         })
         .collect();
     assert_eq!(truncated, [4, 5, 6, 7], "only c, d, e and f hold what contradicts the leader");
@@ -350,15 +358,15 @@ fn s3_6_1_a_vote_goes_only_to_a_log_that_is_at_least_as_new() {
             let request = if pre_vote {
                 Message::PreVoteRequest { last, two_voters: false }
             } else {
-                Message::VoteRequest { last, ground: Ground::Silence, two_voters: false }
+                Message::VoteRequest { last, reason: CampaignReason::ElectionTimeout, two_voters: false }
             };
-            let answers = cluster.ask(1, 2, 9, request);
+            let responses = cluster.ask(1, 2, 9, request);
             let expected = if pre_vote {
                 Message::PreVoteResponse { granted }
             } else {
                 Message::VoteResponse { granted, wall_ms: 0 }
             };
-            assert_eq!(answers[0].message, expected, "{last}");
+            assert_eq!(responses[0].message, expected, "{last}");
         }
     }
 }
@@ -380,8 +388,8 @@ fn s3_6_2_figure_8_an_entry_of_an_older_term_is_not_committed_by_counting() {
     let old = cluster.node(1).disk.entries[2].clone();
     assert_eq!(old.id, EntryId::new(2, 3));
     let request = Message::AppendRequest { prev: EntryId::new(1, 2), entries: vec![old], commit: Index(0) };
-    let answer = cluster.ask(1, 3, 4, request).remove(0);
-    cluster.deliver(answer);
+    let response = cluster.ask(1, 3, 4, request).remove(0);
+    cluster.deliver(response);
     cluster.ask(2, 1, 4, Message::AppendResponse { matched: Index(3) });
     assert_eq!(cluster.terms(3), [0, 1, 2], "2:3 is on three of five");
     assert_eq!(cluster.raft(1).commit_index(), Index(0), "and not committed");
@@ -433,7 +441,7 @@ fn s3_6_3_an_old_leader_that_comes_back_takes_the_new_log() {
     for number in [1, 2, 3] {
         assert_eq!(cluster.terms(number), cluster.terms(new_leader));
     }
-    assert!(cluster.node(1).facts.contains(&Fact::Truncated { from: Index(3) }));
+    assert!(cluster.node(1).events.contains(&RaftEvent::LogTruncated { from: Index(3) }));
 }
 
 #[test]
@@ -459,7 +467,12 @@ fn s3_8_a_vote_and_an_acknowledgement_wait_for_the_disk() {
     let last = EntryId::new(0, 1);
     assert!(
         cluster
-            .ask(1, 3, 1, Message::VoteRequest { last, ground: Ground::Silence, two_voters: false })
+            .ask(
+                1,
+                3,
+                1,
+                Message::VoteRequest { last, reason: CampaignReason::ElectionTimeout, two_voters: false }
+            )
             .is_empty()
     );
     cluster.persist(3, 1);
@@ -485,7 +498,11 @@ fn s3_8_a_refusal_and_a_heartbeats_answer_do_not_wait() {
                 1,
                 3,
                 1,
-                Message::VoteRequest { last: EntryId::new(0, 1), ground: Ground::Silence, two_voters: false }
+                Message::VoteRequest {
+                    last: EntryId::new(0, 1),
+                    reason: CampaignReason::ElectionTimeout,
+                    two_voters: false
+                }
             )
             .is_empty()
     );
@@ -495,7 +512,11 @@ fn s3_8_a_refusal_and_a_heartbeats_answer_do_not_wait() {
                 2,
                 3,
                 1,
-                Message::VoteRequest { last: EntryId::new(0, 1), ground: Ground::Silence, two_voters: false }
+                Message::VoteRequest {
+                    last: EntryId::new(0, 1),
+                    reason: CampaignReason::ElectionTimeout,
+                    two_voters: false
+                }
             )
             .len(),
         1

@@ -2,12 +2,12 @@
 //! the normal case (10.2).
 
 use bytes::Bytes;
-use quorate_raft::message::{Ground, Message};
-use quorate_raft::ready::{Fact, Input, Refusal};
+use quorate_raft::message::{CampaignReason, Message};
+use quorate_raft::ready::{Input, RaftEvent, Refusal};
 use quorate_raft::status::Role;
 use quorate_raft::types::{EntryId, Index, Term};
 
-use crate::support::cluster::{Cluster, entries_of, heartbeat_answer, id};
+use crate::support::cluster::{Cluster, entries_of, heartbeat_response, id};
 
 /// A leader steps down if its messages reach all nodes but it receives no responses.
 ///
@@ -22,7 +22,7 @@ fn s6_2_a_leader_that_no_quorum_answers_steps_down() {
     cluster.tick(1);
     assert_eq!(cluster.raft(1).role(), Role::Follower);
     let reason = "no quorum answered within the election timeout";
-    assert!(cluster.node(1).facts.contains(&Fact::SteppedDown { term: Term(1), reason }));
+    assert!(cluster.node(1).events.contains(&RaftEvent::SteppedDown { term: Term(1), reason }));
     cluster.tick(60);
     let leaders = cluster.leaders();
     assert!(leaders == [2] || leaders == [3], "those who hear each other go on: {leaders:?}");
@@ -88,11 +88,11 @@ fn s6_2_votes_are_refused_while_a_leader_is_heard() {
         let last = EntryId::new(1, 2);
         for message in [
             Message::PreVoteRequest { last, two_voters: false },
-            Message::VoteRequest { last, ground: Ground::Silence, two_voters: false },
+            Message::VoteRequest { last, reason: CampaignReason::ElectionTimeout, two_voters: false },
         ] {
-            let answers = cluster.ask(2, receiver, 2, message);
+            let responses = cluster.ask(2, receiver, 2, message);
             assert!(matches!(
-                answers[0].message,
+                responses[0].message,
                 Message::PreVoteResponse { granted: false }
                     | Message::VoteResponse { granted: false, wall_ms: 0 }
             ));
@@ -102,10 +102,14 @@ fn s6_2_votes_are_refused_while_a_leader_is_heard() {
     // After one election timeout without a message from the leader, node 3 grants votes again.
     cluster.step(3, Input::Tick { elapsed: 10, wall_ms: 0 });
     let last = EntryId::new(1, 2);
-    let answers =
-        cluster.ask(2, 3, 2, Message::VoteRequest { last, ground: Ground::Silence, two_voters: false });
+    let responses = cluster.ask(
+        2,
+        3,
+        2,
+        Message::VoteRequest { last, reason: CampaignReason::ElectionTimeout, two_voters: false },
+    );
     assert_eq!(
-        (answers[0].term, answers[0].message.clone()),
+        (responses[0].term, responses[0].message.clone()),
         (Term(2), Message::VoteResponse { granted: true, wall_ms: 0 })
     );
 }
@@ -176,13 +180,13 @@ fn s6_4_only_a_round_that_began_after_the_read_confirms_it() {
     let second = round_of(&mut cluster);
     assert!(second > first);
     for _ in 0..2 {
-        cluster.ask(2, 1, 1, heartbeat_answer(first, 0));
-        cluster.ask(3, 1, 1, heartbeat_answer(first, 0));
+        cluster.ask(2, 1, 1, heartbeat_response(first, 0));
+        cluster.ask(3, 1, 1, heartbeat_response(first, 0));
     }
     assert_eq!(cluster.node(1).reads, [(1, Index(2))]);
-    cluster.ask(2, 1, 1, heartbeat_answer(second + 100, 0));
+    cluster.ask(2, 1, 1, heartbeat_response(second + 100, 0));
     assert_eq!(cluster.node(1).reads.len(), 1, "a round that never began confirms nothing");
-    cluster.ask(2, 1, 1, heartbeat_answer(second, 0));
+    cluster.ask(2, 1, 1, heartbeat_response(second, 0));
     assert_eq!(cluster.node(1).reads, [(1, Index(2)), (2, Index(2))]);
 }
 
@@ -234,10 +238,10 @@ fn s9_6_a_node_that_is_cut_off_raises_no_term_and_disturbs_nobody_when_it_comes_
 fn s9_6_a_pre_vote_changes_nothing_at_the_voter() {
     let mut cluster = Cluster::new(3);
     let before = cluster.raft(3).status();
-    let answers =
+    let responses =
         cluster.ask(1, 3, 5, Message::PreVoteRequest { last: EntryId::new(0, 1), two_voters: false });
     assert_eq!(
-        (answers[0].term, answers[0].message.clone()),
+        (responses[0].term, responses[0].message.clone()),
         (Term(5), Message::PreVoteResponse { granted: true })
     );
     assert_eq!(cluster.raft(3).status(), before);
@@ -379,7 +383,7 @@ fn s6_3_timestamps_never_fall_along_the_log() {
         let (other, term) = (3, cluster.raft(number).term().0);
         let wall_ms = timestamp_ms;
         cluster.step(number, Input::Tick { elapsed: 1, wall_ms });
-        cluster.ask(other, number, term, heartbeat_answer(0, wall_ms));
+        cluster.ask(other, number, term, heartbeat_response(0, wall_ms));
         cluster.step(number, Input::Propose { ticket: 0, command: Bytes::new(), timestamp_ms });
         cluster.settle();
     }

@@ -262,7 +262,7 @@ fn refusals_of<const BINARY: usize>() -> (u64, Vec<u8>, Vec<ProposeResult>) {
         envelope(None, 1),
     ];
     let commands = commands.map(|command| Payload::Command(command.encode().unwrap()));
-    let bootstrap = Payload::Membership(Membership::of_voters([NodeId::new(1)]).into());
+    let bootstrap = Payload::Membership(Membership::from_voters([NodeId::new(1)]).into());
     let entries = [bootstrap].into_iter().chain(commands).zip(1..);
     let entries = entries.map(|(payload, index)| entry(1, index, 0, payload)).collect();
     let waiting = (3..7).map(|index| waiting(index, index, false)).collect();

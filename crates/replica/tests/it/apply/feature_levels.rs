@@ -64,7 +64,7 @@ fn command() -> CommandEnvelope {
 /// Creates an applier that understands feature levels up to `max_level`, and applies `commands` in one batch, each with a waiting caller.
 fn after(max_level: Level, commands: &[CommandEnvelope]) -> (Applier<Release>, ApplyResult) {
     let mut applier = Applier::new(Release(max_level.machine), max_level, SessionLimits::default());
-    let bootstrap = Payload::Membership(Membership::of_voters([NodeId::new(1)]).into());
+    let bootstrap = Payload::Membership(Membership::from_voters([NodeId::new(1)]).into());
     let commands = commands.iter().map(|command| Payload::Command(command.encode().unwrap()));
     let entries: Vec<Entry> = [bootstrap]
         .into_iter()

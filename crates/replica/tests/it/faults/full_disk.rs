@@ -4,7 +4,7 @@ use quorate_raft::config::Config;
 use quorate_raft::entry::{Entry, Membership, Payload};
 use quorate_raft::message::Message;
 use quorate_raft::raft::Raft;
-use quorate_raft::ready::{Fact, Write};
+use quorate_raft::ready::{RaftEvent, Write};
 use quorate_raft::stored::Stored;
 use quorate_raft::types::{EntryId, Index, NodeId, WriteNumber};
 use quorate_replica::config::ReplicaConfig;
@@ -25,7 +25,7 @@ struct Node {
 
 impl Node {
     fn new() -> Node {
-        let stored = Stored::bootstrap(Membership::of_voters((1..=3).map(NodeId::new)));
+        let stored = Stored::bootstrap(Membership::from_voters((1..=3).map(NodeId::new)));
         let raft = Raft::new(Config::new(ME), stored);
         Node { replica: Replica::new(ReplicaConfig::new(77, 1), raft), now_us: 0 }
     }
@@ -60,18 +60,18 @@ fn refusals(effects: &[Effect]) -> Vec<(Ticket, ProposeError)> {
     effects.iter().filter_map(refusal).collect()
 }
 
-fn says(effects: &[Effect], fact: &Fact) -> bool {
-    effects.iter().any(|effect| matches!(effect, Effect::Fact(said) if said == fact))
+fn says(effects: &[Effect], fact: &RaftEvent) -> bool {
+    effects.iter().any(|effect| matches!(effect, Effect::RaftEvent(said) if said == fact))
 }
 
 #[test]
 fn a_node_whose_disk_is_full_refuses_at_once_and_goes_on_when_there_is_room() {
     let mut node = Node::new();
     let from = node.take_entry();
-    let effects = node.turn(vec![Input::NoRoom { from }]);
-    assert!(says(&effects, &Fact::Paused));
+    let effects = node.turn(vec![Input::DiskFull { from }]);
+    assert!(says(&effects, &RaftEvent::WritesPaused));
     let again = writes(&effects).next().expect("term and vote are written alone");
-    assert!(again.after_refusal && again.hard_state.is_some() && again.entries.is_empty(), "{again:?}");
+    assert!(again.after_disk_full && again.hard_state.is_some() && again.entries.is_empty(), "{again:?}");
 
     let effects = node.turn(vec![propose(1, key(), 1, false)]);
     assert_eq!(refusals(&effects), [(Ticket(1), ProposeError::DiskFull)]);
@@ -80,9 +80,9 @@ fn a_node_whose_disk_is_full_refuses_at_once_and_goes_on_when_there_is_room() {
 
     let effects = node.turn(vec![Input::Tick { elapsed: 100 }]);
     let trial = writes(&effects).next().expect("after a heartbeat interval the disk is tried again");
-    assert_eq!((trial.entries.len(), trial.after_refusal), (1, false));
+    assert_eq!((trial.entries.len(), trial.after_disk_full), (1, false));
     let effects = node.turn(vec![Input::Persisted(trial.number)]);
-    assert!(says(&effects, &Fact::Resumed));
+    assert!(says(&effects, &RaftEvent::WritesResumed));
     let effects = node.turn(vec![propose(2, key(), 2, false)]);
     assert_eq!(refusals(&effects), []);
     let forwards =
@@ -101,8 +101,8 @@ fn a_full_disk_cuts_nothing_behind_a_snapshot_that_is_not_installed() {
     let effects = node.turn(vec![chunk(PEER, last, 0), stored(last, 1, 1)]);
     let installs = |write: &Write| write.install.as_ref().is_some_and(|meta| meta.last == last);
     assert!(writes(&effects).any(installs), "the write that installs it is handed out");
-    let effects = node.turn(vec![Input::NoRoom { from }]);
-    assert!(says(&effects, &Fact::Paused));
+    let effects = node.turn(vec![Input::DiskFull { from }]);
+    assert!(says(&effects, &RaftEvent::WritesPaused));
     assert!(!effects.iter().any(|effect| matches!(effect, Effect::Compact { .. })), "{effects:?}");
 }
 
@@ -115,7 +115,7 @@ fn proposals_that_wait_for_a_leader_are_refused_when_the_disk_becomes_full() {
     node.turn(vec![raft(PEER, 2, Message::VoteResponse { granted: false, wall_ms: 0 })]);
     let effects = node.turn(vec![propose(1, key(), 1, false)]);
     assert_eq!(refusals(&effects), []);
-    let effects = node.turn(vec![Input::NoRoom { from }]);
+    let effects = node.turn(vec![Input::DiskFull { from }]);
     assert_eq!(refusals(&effects), [(Ticket(1), ProposeError::DiskFull)]);
 }
 
@@ -125,7 +125,7 @@ fn proposals_that_wait_for_a_leader_are_refused_when_the_disk_becomes_full() {
 fn a_read_that_must_see_what_a_full_disk_did_not_take_is_refused_at_once() {
     let mut node = Node::new();
     let from = node.take_entry();
-    node.turn(vec![Input::NoRoom { from }]);
+    node.turn(vec![Input::DiskFull { from }]);
     let read = |node: &mut Node, ticket, index| {
         let asked = node.turn(vec![Input::Read { ticket: Ticket(ticket) }]);
         let question = asked.iter().find_map(|effect| match effect {

@@ -33,7 +33,7 @@ fn turn(replica: &mut Replica, inputs: Vec<Input>) -> Vec<String> {
 /// callers wait for a leader again. Known bug Q11.
 #[test]
 fn a_removed_node_refuses_its_callers_at_once() {
-    let stored = Stored::bootstrap(Membership::of_voters((1..=3).map(NodeId::new)));
+    let stored = Stored::bootstrap(Membership::from_voters((1..=3).map(NodeId::new)));
     let raft = Raft::new(Config::new(ME), stored);
     let mut replica = Replica::new(ReplicaConfig::new(77, 1), raft);
     let ask = |first: u64| {

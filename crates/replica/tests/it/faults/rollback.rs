@@ -1,6 +1,6 @@
 //! How a node reacts when a peer refuses the connection because the peer has seen a newer start of the node. Known bug Q01.
 
-use quorate_raft::message::{Loss, Message};
+use quorate_raft::message::{Message, Rollback};
 use quorate_raft::types::{EntryId, Index, NodeId};
 use quorate_replica::input::Input;
 use quorate_replica::wire::PeerMessage;
@@ -13,7 +13,7 @@ use crate::support::single_node::{PEER, SingleNode, raft};
 fn an_older_copy_takes_a_higher_number_once_it_is_durably_behind() {
     let mut driver = SingleNode::new(3, |_| {});
     driver.turn(vec![Input::StaleStart { peer: PEER, known: 6 }]);
-    assert!(driver.replica.raft().is_behind() && driver.starts.is_empty());
+    assert!(driver.replica.raft().is_rolled_back() && driver.starts.is_empty());
     driver.turn(vec![Input::StaleStart { peer: PEER, known: 6 }]);
     assert_eq!(driver.starts, [Some(6)]);
 }
@@ -35,7 +35,7 @@ fn a_process_stops_when_a_peer_that_accepted_it_knows_a_newer_one() {
 fn a_refusal_that_was_overtaken_by_a_connection_changes_nothing() {
     let mut driver = SingleNode::new(3, |_| {});
     driver.turn(vec![Input::Connected { peer: PEER, start: 7 }, Input::StaleStart { peer: PEER, known: 6 }]);
-    assert!(!driver.replica.raft().is_behind() && driver.starts.is_empty());
+    assert!(!driver.replica.raft().is_rolled_back() && driver.starts.is_empty());
 }
 
 /// A node runs on an older copy of its data directory, so its start number is too low and a peer refuses its connection. The node marks itself as
@@ -47,13 +47,13 @@ fn a_node_that_has_caught_up_between_two_refusals_takes_a_higher_number() {
     let mut driver = SingleNode::follower(|_| {});
     let third = NodeId::new(3);
     driver.turn(vec![Input::StaleStart { peer: third, known: 6 }]);
-    assert!(driver.replica.raft().is_behind());
+    assert!(driver.replica.raft().is_rolled_back());
 
     for round in 2..50 {
         driver.tick(100);
         let loss = driver.sent.drain(..).rev().find_map(|(_, message)| match message {
             PeerMessage::Raft(sent) => match sent.message {
-                Message::HeartbeatResponse { loss, .. } if loss != 0 => Some(loss),
+                Message::HeartbeatResponse { rollback_id: loss, .. } if loss != 0 => Some(loss),
                 _ => None,
             },
             _ => None,
@@ -65,16 +65,16 @@ fn a_node_that_has_caught_up_between_two_refusals_takes_a_higher_number() {
             Message::Heartbeat {
                 commit: Index(1),
                 round,
-                asks_promise: false,
-                held: EntryId::ZERO,
-                seal: 0,
-                loss: loss.map(|number| Loss { number, through }),
+                requests_lease: false,
+                last_acked: EntryId::ZERO,
+                mac: 0,
+                rollback: loss.map(|number| Rollback { id: number, rejoin_at: through }),
             },
         )]);
     }
-    assert!(!driver.replica.raft().is_behind() && driver.starts.is_empty());
+    assert!(!driver.replica.raft().is_rolled_back() && driver.starts.is_empty());
 
     driver.turn(vec![Input::StaleStart { peer: third, known: 6 }]);
     assert_eq!(driver.starts, [Some(6)]);
-    assert!(!driver.replica.raft().is_behind());
+    assert!(!driver.replica.raft().is_rolled_back());
 }

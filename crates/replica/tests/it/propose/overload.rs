@@ -17,7 +17,7 @@ use crate::support::single_node::{ME, PEER, SingleNode, heartbeat, key, propose,
 /// An overloaded leader refuses a local proposal in the same turn, and does not keep the proposal as pending.
 #[test]
 fn a_leader_without_room_refuses_its_own_callers_at_once() {
-    let stored = Stored::bootstrap(Membership::of_voters([ME]));
+    let stored = Stored::bootstrap(Membership::from_voters([ME]));
     let protocol = Raft::new(Config { max_uncommitted_bytes: 200, ..Config::new(ME) }, stored);
     let mut replica = Replica::new(ReplicaConfig::new(77, 1), protocol);
     let mut turn = |inputs: Vec<Input>| {

@@ -327,11 +327,11 @@ fn a_leader_whose_applier_is_behind_refuses_proposals() {
 /// A leader whose disk does not return the entries for the applier cannot serve anyone. It must give up the leadership.
 #[test]
 fn a_leader_that_cannot_read_back_what_it_has_yet_to_apply_gives_way() {
-    let bootstrap = Entry::bootstrap(Membership::of_voters((1..=3).map(NodeId::new)));
+    let bootstrap = Entry::bootstrap(Membership::from_voters((1..=3).map(NodeId::new)));
     let noop =
         |index| Entry { id: EntryId::new(1, index), timestamp_ms: 0, uptime_ms: 0, payload: Payload::Noop };
-    let hard_state = HardState { term: Term(1), vote: None, behind: false };
-    let mut stored = Stored::of_entries(hard_state, vec![bootstrap, noop(2), noop(3)]);
+    let hard_state = HardState { term: Term(1), vote: None, rolled_back: false };
+    let mut stored = Stored::from_entries(hard_state, vec![bootstrap, noop(2), noop(3)]);
     stored.tail.drain(..2);
     let mut driver = SingleNode::of(stored, |_| {});
     driver.turn(vec![Input::Campaign]);

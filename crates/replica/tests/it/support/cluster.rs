@@ -206,7 +206,7 @@ impl Cluster {
             replica.max_apply_inflight = 2;
             replica.max_apply_lag_len = 30;
         }
-        let stored = Stored::of_entries(hard_state, log.clone());
+        let stored = Stored::from_entries(hard_state, log.clone());
         Node {
             id,
             replica: Replica::new(replica, Raft::new(config, stored)),
@@ -465,7 +465,7 @@ impl Cluster {
             | Effect::RaiseStartNumber { .. }
             | Effect::Superseded { .. }
             | Effect::Traced(_)
-            | Effect::Fact(_) => {}
+            | Effect::RaftEvent(_) => {}
         }
     }
 }

@@ -4,9 +4,9 @@ use bytes::Bytes;
 use quorate_raft::config::Config;
 use quorate_raft::entry::Membership;
 use quorate_raft::level::Level;
-use quorate_raft::message::{Envelope, Message, Standing};
+use quorate_raft::message::{Envelope, Message, PeerHealth};
 use quorate_raft::raft::Raft;
-use quorate_raft::ready::{Durable, Fact};
+use quorate_raft::ready::{Durable, RaftEvent};
 use quorate_raft::stored::Stored;
 use quorate_raft::types::{EntryId, Index, NodeId, Term};
 use quorate_replica::admin::AdminResult;
@@ -60,9 +60,9 @@ pub(crate) const PEER: NodeId = NodeId::new(2);
 
 impl SingleNode {
     pub(crate) fn new(voters: u64, change: impl FnOnce(&mut ReplicaConfig)) -> SingleNode {
-        // `id_given: 3` marks the node ids up to 3 as assigned. So the replica accepts messages from nodes 2 and 3 even if they are not voters.
-        let members = Membership::of_voters((1..=voters).map(NodeId::new));
-        SingleNode::of(Stored::bootstrap(Membership { id_given: 3, ..members }), change)
+        // `max_used_id: 3` marks the node ids up to 3 as assigned. So the replica accepts messages from nodes 2 and 3 even if they are not voters.
+        let members = Membership::from_voters((1..=voters).map(NodeId::new));
+        SingleNode::of(Stored::bootstrap(Membership { max_used_id: 3, ..members }), change)
     }
 
     pub(crate) fn of(stored: Stored, change: impl FnOnce(&mut ReplicaConfig)) -> SingleNode {
@@ -170,11 +170,11 @@ impl SingleNode {
                     | Effect::StoreChunk { .. }
                     | Effect::DiscardSnapshot) => self.snapshots.push(effect),
                     Effect::RespondAdmin { ticket, result } => self.admin_responses.push((ticket, result)),
-                    Effect::Fact(Fact::Ignored { reason, .. }) => self.ignored.push(reason),
+                    Effect::RaftEvent(RaftEvent::InvalidMessage { reason, .. }) => self.ignored.push(reason),
                     Effect::Traced(traced) => self.traces.push(*traced),
                     Effect::RaiseStartNumber { known } => self.starts.push(Some(known)),
                     Effect::Superseded { .. } => self.starts.push(None),
-                    Effect::Fact(_) => {}
+                    Effect::RaftEvent(_) => {}
                 }
             }
             if inputs.is_empty() {
@@ -230,12 +230,12 @@ pub(crate) fn propose(ticket: u64, request_id: Option<RequestId>, amount: u64, e
 pub(crate) fn heartbeat_response(round: u64, wall_ms: u64) -> Message {
     Message::HeartbeatResponse {
         round,
-        standing: Standing::default(),
+        health: PeerHealth::default(),
         wall_ms,
         features: Level::default(),
         promise_us: 0,
-        loss: 0,
-        seal: 0,
+        rollback_id: 0,
+        mac: 0,
     }
 }
 
@@ -262,9 +262,9 @@ pub(crate) fn heartbeat(commit: u64, round: u64) -> Message {
     Message::Heartbeat {
         commit: Index(commit),
         round,
-        asks_promise: false,
-        held: EntryId::ZERO,
-        seal: 0,
-        loss: None,
+        requests_lease: false,
+        last_acked: EntryId::ZERO,
+        mac: 0,
+        rollback: None,
     }
 }

@@ -3,9 +3,9 @@
 
 use bytes::Bytes;
 use quorate_raft::level::Level;
-use quorate_raft::membership::{Change, ClusterRefusal};
+use quorate_raft::membership::{AdminRefusal, Change};
 use quorate_raft::message::Envelope;
-use quorate_raft::snapshot::SnapshotName;
+use quorate_raft::snapshot::SnapshotId;
 use quorate_raft::types::{EntryId, Index, NodeId, Term};
 use quorate_replica::admin::{AdminRequest, ClusterError};
 use quorate_replica::apply::StateChecksum;
@@ -119,7 +119,7 @@ fn messages() -> Vec<PeerMessage> {
         PeerMessage::StatusResponse { ticket: Ticket(9), status: Bytes::from_static(b"fine") },
         PeerMessage::SnapshotChunkRequest { last: EntryId::new(3, 9), chunk: 7 },
         PeerMessage::SnapshotChunk {
-            name: SnapshotName { last: EntryId::new(3, 9), bytes: 1 << 40, check: 77 },
+            name: SnapshotId { last: EntryId::new(3, 9), bytes: 1 << 40, checksum: 77 },
             chunk: 8,
             bytes: Bytes::from_static(b"a chunk"),
         },
@@ -151,26 +151,26 @@ fn cluster_messages() -> Vec<PeerMessage> {
         Err(ClusterError::Stopped { sent: false }),
     ];
     let reasons = [
-        ClusterRefusal::NotLeader { leader: None },
-        ClusterRefusal::NotYet,
-        ClusterRefusal::UnderWay,
-        ClusterRefusal::IdUsed { node, next: NodeId::new(9) },
-        ClusterRefusal::AlreadyMember(node),
-        ClusterRefusal::AddressUsed { by: node },
-        ClusterRefusal::AddressInvalid,
-        ClusterRefusal::NotMember(node),
-        ClusterRefusal::LastVoter,
-        ClusterRefusal::TooMany,
-        ClusterRefusal::IdInvalid,
-        ClusterRefusal::NoQuorum { silent: vec![node, NodeId::new(9)] },
-        ClusterRefusal::LevelTooLow {
+        AdminRefusal::NotLeader { leader: None },
+        AdminRefusal::LeaderNotReady,
+        AdminRefusal::ChangeInProgress,
+        AdminRefusal::IdUsed { node, next: NodeId::new(9) },
+        AdminRefusal::AlreadyMember(node),
+        AdminRefusal::AddressUsed { by: node },
+        AdminRefusal::InvalidAddress,
+        AdminRefusal::NotMember(node),
+        AdminRefusal::LastVoter,
+        AdminRefusal::TooManyMembers,
+        AdminRefusal::InvalidId,
+        AdminRefusal::NoQuorum { silent: vec![node, NodeId::new(9)] },
+        AdminRefusal::LevelTooLow {
             level: Level { engine: 1, machine: 3 },
             max_level: Level { engine: 2, machine: 2 },
         },
-        ClusterRefusal::NotVoter(node),
-        ClusterRefusal::TransferUnderWay { to: node },
-        ClusterRefusal::NobodyElse,
-        ClusterRefusal::NotTakenOver { to: node },
+        AdminRefusal::NotVoter(node),
+        AdminRefusal::TransferInProgress { to: node },
+        AdminRefusal::NoSuccessor,
+        AdminRefusal::TransferTimedOut { to: node },
     ];
     results.extend(reasons.map(|reason| Err(ClusterError::Refused(reason))));
     let responses = results.into_iter().map(|result| (ticket, ForwardResponse::Admin(result))).collect();

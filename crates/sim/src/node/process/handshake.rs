@@ -3,7 +3,7 @@
 use quorate_raft::bootstrap::ClusterRecord;
 use quorate_raft::types::StartId;
 use quorate_replica::input::Input;
-use quorate_wal::{LogError, PeerClaim};
+use quorate_wal::{LogError, PeerIdentity};
 
 use super::Running;
 use crate::world::env::Scene;
@@ -20,11 +20,11 @@ impl Running {
         self.identity.start()
     }
 
-    fn claim(&self) -> PeerClaim {
-        PeerClaim {
+    fn claim(&self) -> PeerIdentity {
+        PeerIdentity {
             incarnation: self.identity.incarnation(),
             start: self.identity.start(),
-            behind: self.raft().is_behind(),
+            rolled_back: self.raft().is_rolled_back(),
         }
     }
 
@@ -41,7 +41,7 @@ impl Running {
         let (node, peer, start) = (self.life.node, other.life.node, self.identity.start());
         match other.identity.admit(node, self.claim(), false) {
             Ok(()) => {}
-            Err(LogError::OlderStart { known, .. }) => {
+            Err(LogError::StaleStart { known, .. }) => {
                 scene.count("older start refused");
                 scene.mark(node, || {
                     format!("is refused by {peer} as start {}: it knows start {}", start.number, known.number)
@@ -49,7 +49,7 @@ impl Running {
                 self.take(scene, Input::StaleStart { peer, known: known.number });
                 return false;
             }
-            Err(LogError::OtherIncarnation { .. }) => {
+            Err(LogError::IncarnationMismatch { .. }) => {
                 // The peer dials this node too, and finds the new incarnation at its address. Then the next attempt succeeds.
                 if other.identity.admit(node, self.claim(), true).is_ok() {
                     scene.count("wiped node accepted by a peer");

@@ -3,7 +3,7 @@
 
 use quorate_replica::input::Input;
 use quorate_replica::wire::PeerMessage;
-use quorate_wal::{Content, LogError, Spare};
+use quorate_wal::{LogError, PreallocatedSegment, WriteRequest};
 
 use crate::check::Violation;
 use crate::node::process::{Running, Stopped};
@@ -16,7 +16,7 @@ impl Running {
         assert!(self.writing.is_empty(), "the log worker does one batch at a time");
         let count = self.writes.len().min(scene.profile.limits.max_sync_writes);
         self.writing = self.writes.drain(..count).collect();
-        let batch: Vec<Content<'_>> = self.writing.iter().map(Content::from).collect();
+        let batch: Vec<WriteRequest<'_>> = self.writing.iter().map(WriteRequest::from).collect();
         match self.log.write(&batch) {
             Ok(()) => {}
             Err(LogError::Full { .. }) => self.on_full(scene),
@@ -71,7 +71,7 @@ impl Running {
         self.take(scene, Input::Persisted(durable.number()));
         if let Some(from) = self.refused.take() {
             scene.checks.on_no_room(node, from);
-            self.take(scene, Input::NoRoom { from });
+            self.take(scene, Input::DiskFull { from });
         }
         self.wake_log(scene);
         Ok(Stopped::No)
@@ -80,10 +80,10 @@ impl Running {
     /// Simulates the thread that preallocates log segments. One call prepares a segment file, and the following call gives that file to the log.
     fn prepare_next_segment(&mut self) -> Result<(), LogError> {
         if let Some(spare) = self.spare.take() {
-            self.log.take_spare(spare);
+            self.log.set_preallocated(spare);
         }
-        if let Some(len) = self.log.wants_spare() {
-            self.spare = Some(match Spare::prepare(&self.disk, len) {
+        if let Some(len) = self.log.preallocation_due() {
+            self.spare = Some(match PreallocatedSegment::prepare(&self.disk, len) {
                 Err(LogError::Full { .. }) => None,
                 prepared => Some(prepared?),
             });

@@ -12,7 +12,7 @@ use std::collections::{BTreeMap, VecDeque};
 use bytes::Bytes;
 use quorate_raft::message::Message;
 use quorate_raft::raft::Raft;
-use quorate_raft::ready::{Fact, Write};
+use quorate_raft::ready::{RaftEvent, Write};
 use quorate_raft::snapshot::SnapshotMeta;
 use quorate_raft::status::Role;
 use quorate_raft::types::{ClusterId, EntryId, Index, NodeId, Term, WriteNumber};
@@ -25,7 +25,9 @@ use quorate_replica::replica::Replica;
 use quorate_replica::state_machine::Snapshot;
 use quorate_replica::wire;
 use quorate_replica::wire::PeerMessage;
-use quorate_wal::{Identity, Incoming, Log, LogError, ReadPlan, SnapshotWriter, Spare, Wanted};
+use quorate_wal::{
+    Identity, IncomingSnapshot, Log, LogError, Owner, PreallocatedSegment, ReadPlan, SnapshotWriter,
+};
 
 use self::rollback::Greeted;
 use crate::check::user_machine::Guests;
@@ -62,7 +64,7 @@ pub(crate) struct Running {
     pub(crate) writing: Vec<Write>,
     pub(crate) log_is_busy: bool,
     /// The preallocated file for the next log segment, until the log takes it. `Some(None)` if the disk had no space for the file.
-    pub(crate) spare: Option<Option<Spare<SimFile>>>,
+    pub(crate) spare: Option<Option<PreallocatedSegment<SimFile>>>,
     /// Whether new writes are dropped: a write failed on a full disk, and the core has not reacted to that yet.
     pub(crate) refuses: bool,
     /// The first write that failed on a full disk. It is reported to the core after the earlier writes are synced.
@@ -105,7 +107,7 @@ pub(crate) struct SnapshotWork {
     /// Whether an event is already scheduled to store the next received snapshot chunk.
     pub(crate) storing: bool,
     /// The snapshot that the node is receiving from a peer, chunk by chunk.
-    pub(crate) incoming: Option<Incoming<SimDisk>>,
+    pub(crate) incoming: Option<IncomingSnapshot<SimDisk>>,
 }
 
 /// Whether a simulated node stops after an action, such as a turn or a disk operation, and why.
@@ -155,7 +157,7 @@ impl Running {
         let node = life.node;
         let limits = &scene.profile.limits;
         let max_level = levels::max_level(life, &scene.profile);
-        let opened = storage::open_directory(&disk, Wanted { cluster, node }, incarnation, limits, max_level);
+        let opened = storage::open_directory(&disk, Owner { cluster, node }, incarnation, limits, max_level);
         let opened = opened.map_err(|error| {
             if matches!(error, LogError::LevelTooNew(_)) {
                 NotStarted::Level
@@ -226,7 +228,7 @@ impl Running {
     /// Whether the node has damaged entries or a lost snapshot that are not repaired yet.
     pub(crate) fn is_damaged(&self) -> bool {
         let status = self.raft().status();
-        status.damaged_len > 0 || status.state_lost
+        status.damaged_entries > 0 || status.snapshot_lost
     }
 
     pub(crate) fn state(&self) -> &Ledger {
@@ -315,7 +317,7 @@ impl Running {
                 if leads && !is_made_up {
                     scene.checks.on_answer(self.life.node, scene.now_us, envelope);
                 }
-                if let Message::HeartbeatResponse { round, loss, .. } = envelope.message
+                if let Message::HeartbeatResponse { round, rollback_id: loss, .. } = envelope.message
                     && !is_made_up
                 {
                     scene.checks.on_round_answered(self.life.node, envelope.term, *from, round, loss != 0);
@@ -409,7 +411,7 @@ impl Running {
             Effect::Send { to, message } => self.send(scene, to, &message)?,
             Effect::Persist(write) => {
                 scene.mark(node, || format::write(&write));
-                self.refuses &= !write.after_refusal;
+                self.refuses &= !write.after_disk_full;
                 if self.refuses {
                     // The core issued this write before it learned that the disk is full, so the write is dropped.
                     scene.checks.on_no_room(node, write.number);
@@ -456,7 +458,7 @@ impl Running {
             }
             Effect::RaiseStartNumber { known } => {
                 // Reconnect with a start number above the number that the peer knows. If storing it fails, the peer will refuse the node again.
-                if self.identity.start_above(known, scene.delays.next_u64()).is_ok() {
+                if self.identity.raise_start_above(known, scene.delays.next_u64()).is_ok() {
                     self.connect(scene);
                 }
             }
@@ -465,7 +467,7 @@ impl Running {
                 self.is_superseded = true;
             }
             Effect::Traced(_) => {}
-            Effect::Fact(fact) => self.note_fact(scene, &fact)?,
+            Effect::RaftEvent(fact) => self.note_fact(scene, &fact)?,
         }
         Ok(())
     }
@@ -488,9 +490,9 @@ impl Running {
         Err(Violation::safety("all state machines do the same with the same entries", what))
     }
 
-    fn note_fact(&self, scene: &mut Scene, fact: &Fact) -> Result<(), Violation> {
+    fn note_fact(&self, scene: &mut Scene, fact: &RaftEvent) -> Result<(), Violation> {
         let node = self.life.node;
-        if let Fact::Ignored { from, reason } = fact
+        if let RaftEvent::InvalidMessage { from, reason } = fact
             // A node must never reject a peer's message as invalid, unless a simulated attacker forges messages in the name of either node. The
             // attacker can send invalid messages, and can cause responses to requests that the real node never sent.
             && scene.hostile.is_none_or(|hostile| hostile != *from && hostile != node)
@@ -498,11 +500,11 @@ impl Running {
             let what = format!("{node} refuses a message of {from}: {reason}");
             return Err(Violation::safety("no message of a correct node is refused", what));
         }
-        if scene.profile.calm && matches!(fact, Fact::VoteWithheld { from, .. } if *from == node) {
+        if scene.profile.calm && matches!(fact, RaftEvent::VoteWithheld { from, .. } if *from == node) {
             let what = format!("{node} was asked to take over and may not vote yet");
             return Err(Violation::liveness("a successor may vote", what));
         }
-        if let Fact::CaughtUp { .. } = fact {
+        if let RaftEvent::Rejoined { .. } = fact {
             self.connect(scene);
         }
         count_fact(scene, fact);

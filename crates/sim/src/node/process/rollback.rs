@@ -55,10 +55,10 @@ impl Greeted {
     /// # Errors
     /// When the node lacks that entry and has not marked itself as behind.
     pub(super) fn check_noticed(&mut self, scene: &Scene, raft: &Raft) -> Result<(), Violation> {
-        self.has_reacted |= raft.is_behind();
+        self.has_reacted |= raft.is_rolled_back();
         // Skip the check if the term has changed: a newer leader may have truncated the entry.
         let Some((_, id)) = self.lost.take().filter(|(term, _)| *term == raft.term()) else { return Ok(()) };
-        if raft.is_behind() || !scene.checks.lacks(raft.node(), id) {
+        if raft.is_rolled_back() || !scene.checks.lacks(raft.node(), id) {
             return Ok(());
         }
         let what = format!("{} has acknowledged {id}, which it lacks: {}", raft.node(), raft.status());
@@ -75,7 +75,7 @@ impl Greeted {
         raft: &Raft,
         (term, candidate): (Term, NodeId),
     ) -> Result<bool, Violation> {
-        if raft.is_behind() {
+        if raft.is_rolled_back() {
             return Ok(false);
         }
         let what = || format!("{} votes for {candidate} in {term}: {}", raft.node(), raft.status());

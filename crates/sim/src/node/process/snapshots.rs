@@ -9,7 +9,7 @@ use quorate_raft::snapshot::SnapshotMeta;
 use quorate_raft::types::{EntryId, Index, NodeId, Term};
 use quorate_replica::input::{Chunk, Input};
 use quorate_wal::{
-    Incoming, LogError, SnapshotFile, SnapshotOptions, SnapshotReader, SnapshotWriter, incoming,
+    IncomingSnapshot, LogError, SnapshotFile, SnapshotOptions, SnapshotReader, SnapshotWriter, incoming,
 };
 
 use crate::check::Violation;
@@ -254,7 +254,7 @@ impl Running {
     fn store(&mut self, scene: &mut Scene, chunk: u64, bytes: &Bytes) -> Result<Input, LogError> {
         if chunk == 0 {
             let options = self.snapshot_options(scene);
-            let begun = Incoming::begin(&self.disk, options, bytes)?;
+            let begun = IncomingSnapshot::begin(&self.disk, options, bytes)?;
             if begun.next() > 1 {
                 scene.count("fetch of a snapshot resumed");
             }
@@ -313,7 +313,7 @@ impl io::Read for Source {
 /// Converts an I/O error of a snapshot stream into a `LogError`.
 fn unreadable(source: io::Error) -> LogError {
     if source.kind() == io::ErrorKind::InvalidData || source.kind() == io::ErrorKind::UnexpectedEof {
-        return LogError::Corrupt { file: "snapshot".to_owned(), offset: 0, what: source.to_string() };
+        return LogError::Corrupt { file: "snapshot".to_owned(), offset: 0, reason: source.to_string() };
     }
     LogError::Io { action: "cannot read or write", file: "snapshot".to_owned(), source }
 }

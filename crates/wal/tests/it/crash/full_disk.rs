@@ -8,7 +8,9 @@ use quorate_raft::entry::{Entry, HardState};
 use quorate_raft::types::{EntryId, Index, WriteNumber};
 use quorate_sim::disk::{Fault, SimDisk};
 use quorate_sim::rng::Rng;
-use quorate_wal::{Content, DataDir, Identity, Log, LogError, SnapshotWriter, Spare, Wanted};
+use quorate_wal::{
+    DataDir, Identity, Log, LogError, Owner, PreallocatedSegment, SnapshotWriter, WriteRequest,
+};
 
 use crate::support::fixtures::{
     CLUSTER, START, command, commands, covers, newest, open, persist, receive, snapshot_options, state, take,
@@ -19,8 +21,8 @@ fn sim() -> SimDisk {
     SimDisk::new(Rng::new(1))
 }
 
-fn content(number: u64, hard_state: Option<HardState>, entries: &[Entry]) -> Content<'_> {
-    Content { number: WriteNumber(number), hard_state, install: None, repaired: &[], entries }
+fn content(number: u64, hard_state: Option<HardState>, entries: &[Entry]) -> WriteRequest<'_> {
+    WriteRequest { number: WriteNumber(number), hard_state, install: None, repaired: &[], entries }
 }
 
 fn is_full<T>(result: &Result<T, LogError>) -> bool {
@@ -59,7 +61,7 @@ fn fill_half(log: &mut Log<SimDisk>, last: &mut u64) -> u64 {
     loop {
         *last += 1;
         persist(log, *last, None, &[command(1, *last + 1, 300)]).unwrap();
-        if let Some(len) = log.wants_spare() {
+        if let Some(len) = log.preallocation_due() {
             return len;
         }
     }
@@ -75,9 +77,9 @@ fn a_prepared_segment_may_arrive_late() {
     while disk.names().iter().filter(|name| name.ends_with(".seg")).count() < 3 {
         last += 1;
         persist(&mut log, last, None, &[command(1, last + 1, 300)]).unwrap();
-        assert_eq!(log.wants_spare(), None);
+        assert_eq!(log.preallocation_due(), None);
     }
-    log.take_spare(Some(Spare::prepare(&disk, len).unwrap()));
+    log.set_preallocated(Some(PreallocatedSegment::prepare(&disk, len).unwrap()));
 }
 
 /// The log asks its caller to allocate the next segment file in advance. The test checks two cases:
@@ -92,13 +94,13 @@ fn a_segment_is_prepared_while_there_is_room() {
     let mut last = 0;
     let len = fill_half(&mut log, &mut last);
     disk.set_rate(Fault::Full, 1000);
-    assert!(is_full(&Spare::prepare(&disk, len)));
+    assert!(is_full(&PreallocatedSegment::prepare(&disk, len)));
     assert!(!has_leftovers(&disk));
-    log.take_spare(None);
+    log.set_preallocated(None);
     disk.heal();
     let len = fill_half(&mut log, &mut last);
     assert_eq!((len, segments()), (8192, 2));
-    log.take_spare(Some(Spare::prepare(&disk, len).unwrap()));
+    log.set_preallocated(Some(PreallocatedSegment::prepare(&disk, len).unwrap()));
     disk.set_rate(Fault::Full, 1000);
     loop {
         last += 1;
@@ -142,7 +144,7 @@ fn install_on_a_full_disk(disk: &SimDisk, skipped: u64) -> Result<bool, LogError
     persist(&mut log, 1, Some(vote(1, 1)), &commands(1, 2..=4))?;
     let meta = receive(disk, EntryId::new(2, 9), 3_000)?;
     let entries = commands(2, 10..=11);
-    let install = |number| Content {
+    let install = |number| WriteRequest {
         number: WriteNumber(number),
         hard_state: Some(vote(2, 2)),
         install: Some(&meta),
@@ -156,7 +158,7 @@ fn install_on_a_full_disk(disk: &SimDisk, skipped: u64) -> Result<bool, LogError
         // The disk has space again from here on: the injected fault affects only one operation.
         disk.heal();
         persist(&mut log, 3, Some(vote(3, 3)), &[])?;
-        let content = Content { hard_state: Some(vote(3, 3)), ..install(4) };
+        let content = WriteRequest { hard_state: Some(vote(3, 3)), ..install(4) };
         log.write(&[content])?;
     } else {
         disk.heal();
@@ -260,7 +262,7 @@ fn a_peer_that_cannot_be_remembered_for_want_of_room_is_met_again_later() {
     let disk = sim();
     let dir = DataDir::open(disk.clone()).unwrap();
     let [node, known, met] = [1, 2, 3].map(quorate_raft::types::NodeId::new);
-    let wanted = Wanted { cluster: CLUSTER, node };
+    let wanted = Owner { cluster: CLUSTER, node };
     let (mut identity, _) = Identity::open_or_create(&dir, wanted, 7).unwrap();
     identity.remember(known, 8, START).unwrap();
     disk.set_rate(Fault::Full, 1000);

@@ -6,7 +6,7 @@ use quorate_raft::entry::Entry;
 use quorate_raft::types::{ClusterId, EntryId, Index, NodeId, WriteNumber};
 use quorate_sim::disk::{Fault, SimDisk};
 use quorate_sim::rng::Rng;
-use quorate_wal::{Content, DataDir, Identity, Log, LogError, RealDisk, Wanted};
+use quorate_wal::{DataDir, Identity, Log, LogError, Owner, RealDisk, WriteRequest};
 
 use crate::support::fixtures::{CLUSTER, START, command, commands, members, open, persist, receive, vote};
 
@@ -38,7 +38,7 @@ fn a_failed_sync_within_a_rotation_poisons_the_log() {
         let disk = sim();
         let (mut log, _) = open(&disk, 4096).unwrap();
         persist(&mut log, 1, None, &[command(1, 2, 1500)]).unwrap();
-        log.write(&[Content {
+        log.write(&[WriteRequest {
             number: WriteNumber(2),
             hard_state: Some(vote(1, 1)),
             install: None,
@@ -94,7 +94,7 @@ fn several_writes_become_one_batch_and_the_last_number_is_attested() {
     let disk = sim();
     let (mut log, _) = open(&disk, 64 << 10).unwrap();
     let (first, second, third) = (commands(1, 2..=9), commands(2, 5..=7), commands(3, 6..=6));
-    let content = |number, entries| Content {
+    let content = |number, entries| WriteRequest {
         number: WriteNumber(number),
         hard_state: None,
         install: None,
@@ -205,13 +205,13 @@ fn a_directory_of_another_node_or_cluster_and_a_peer_with_another_store_are_refu
     let disk = sim();
     let dir = DataDir::open(disk.clone()).unwrap();
     assert!(matches!(DataDir::open(disk.clone()), Err(LogError::InUse)));
-    let wanted = Wanted { cluster: CLUSTER, node: NodeId::new(1) };
+    let wanted = Owner { cluster: CLUSTER, node: NodeId::new(1) };
     let (mut identity, created) = Identity::open_or_create(&dir, wanted, 5).unwrap();
     assert!(created && identity.incarnation() == 5);
     identity.remember(NodeId::new(2), 20, START).unwrap();
     identity.remember(NodeId::new(2), 20, START).unwrap();
     let refused = identity.remember(NodeId::new(2), 21, START);
-    assert!(matches!(refused, Err(LogError::OtherIncarnation { known: 20, shown: 21, .. })));
+    assert!(matches!(refused, Err(LogError::IncarnationMismatch { known: 20, presented: 21, .. })));
     drop(dir);
     disk.crash_losing_all();
     let dir = DataDir::open(disk).unwrap();
@@ -221,17 +221,17 @@ fn a_directory_of_another_node_or_cluster_and_a_peer_with_another_store_are_refu
         (identity.known_incarnation(NodeId::new(2)), identity.known_incarnation(NodeId::new(3))),
         (Some(20), None)
     );
-    let other = Identity::open_or_create(&dir, Wanted { node: NodeId::new(3), ..wanted }, 7);
-    assert!(matches!(other, Err(LogError::OtherNode { .. })));
-    let other = Identity::open_or_create(&dir, Wanted { cluster: ClusterId([1; 16]), ..wanted }, 7);
-    assert!(matches!(other, Err(LogError::OtherCluster { file, .. }) if file == "NODE"));
+    let other = Identity::open_or_create(&dir, Owner { node: NodeId::new(3), ..wanted }, 7);
+    assert!(matches!(other, Err(LogError::NodeMismatch { .. })));
+    let other = Identity::open_or_create(&dir, Owner { cluster: ClusterId([1; 16]), ..wanted }, 7);
+    assert!(matches!(other, Err(LogError::ClusterMismatch { file, .. }) if file == "NODE"));
 }
 
 #[test]
 fn peers_are_remembered_up_to_a_bound() {
     let disk = sim();
     let dir = DataDir::open(disk).unwrap();
-    let wanted = Wanted { cluster: CLUSTER, node: NodeId::new(1) };
+    let wanted = Owner { cluster: CLUSTER, node: NodeId::new(1) };
     let (mut identity, _) = Identity::open_or_create(&dir, wanted, 5).unwrap();
     let max = quorate_wal::identity::MAX_PEERS_LEN as u64;
     for node in 1..=max {
@@ -250,7 +250,7 @@ fn a_failed_read_at_a_start_is_not_called_damage() {
     let (mut log, _) = open(&disk, 4096).unwrap();
     persist(&mut log, 1, Some(vote(1, 1)), &commands(1, 2..=40)).unwrap();
     let meta = receive(&disk, EntryId::new(2, 90), 3000).unwrap();
-    let install = Content {
+    let install = WriteRequest {
         number: WriteNumber(2),
         hard_state: Some(vote(2, 2)),
         install: Some(&meta),

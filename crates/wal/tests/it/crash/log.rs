@@ -6,7 +6,7 @@ use quorate_raft::stored::Stored;
 use quorate_raft::types::{EntryId, WriteNumber};
 use quorate_sim::disk::{Fault, SimDisk};
 use quorate_sim::rng::Rng;
-use quorate_wal::{Content, Log, LogError};
+use quorate_wal::{Log, LogError, WriteRequest};
 
 use crate::support::fixtures::{Workload, command, crash, members, open, prepare_next_segment, vote};
 
@@ -40,11 +40,11 @@ impl Model {
         let mut state = self.last().clone();
         let parts: Vec<(Option<HardState>, Vec<Entry>)> =
             (0..rng.between(1, 3)).map(|_| draw_part(&mut state, rng)).collect();
-        let contents: Vec<Content<'_>> = parts
+        let contents: Vec<WriteRequest<'_>> = parts
             .iter()
             .map(|(hard_state, entries)| {
                 self.number += 1;
-                Content {
+                WriteRequest {
                     number: WriteNumber(self.number),
                     hard_state: *hard_state,
                     install: None,
@@ -69,7 +69,7 @@ impl Model {
     fn reopen(&mut self, disk: &SimDisk) -> Result<Log<SimDisk>, LogError> {
         let (log, stored) = open(disk, SEGMENT_BYTES)?;
         let found = State { hard_state: stored.hard_state, entries: stored.tail.clone() };
-        assert_eq!(stored, Stored::of_entries(found.hard_state, found.entries.clone()));
+        assert_eq!(stored, Stored::from_entries(found.hard_state, found.entries.clone()));
         let place = self.states[self.durable..].iter().position(|state| *state == found);
         let Some(place) = place else {
             panic!("found {found:?}\nwhich is none of {:?}", &self.states[self.durable..]);

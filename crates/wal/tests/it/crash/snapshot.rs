@@ -10,7 +10,7 @@ use quorate_raft::types::{EntryId, Index, WriteNumber};
 use quorate_sim::disk::{Fault, SimDisk};
 use quorate_sim::rng::Rng;
 use quorate_wal::disk::Disk;
-use quorate_wal::{Content, Log, LogError};
+use quorate_wal::{Log, LogError, WriteRequest};
 
 use crate::support::fixtures::{
     Workload, command, covers, crash, members, newest, open, receive, state, take, vote,
@@ -78,7 +78,7 @@ impl Model {
     ) -> Result<(), LogError> {
         self.number += 1;
         self.states.push(state);
-        log.write(&[Content {
+        log.write(&[WriteRequest {
             number: WriteNumber(self.number),
             hard_state,
             install,

@@ -5,7 +5,7 @@ use quorate_raft::types::{EntryId, NodeId};
 use quorate_sim::disk::SimDisk;
 use quorate_sim::rng::Rng;
 use quorate_wal::inspect::{FindingState, inspect};
-use quorate_wal::{DataDir, Identity, Log, LogError, Wanted};
+use quorate_wal::{DataDir, Identity, Log, LogError, Owner};
 
 use crate::support::fixtures::{
     CLUSTER, START, commands, covers, open, open_damaged, persist, receive, take, vote,
@@ -17,7 +17,7 @@ const SEGMENT_BYTES: u64 = 8 << 10;
 
 fn identity(disk: &SimDisk) -> Result<Identity<SimDisk>, LogError> {
     let dir = DataDir::open(disk.clone())?;
-    Ok(Identity::open_or_create(&dir, Wanted { cluster: CLUSTER, node: NodeId::new(1) }, 7)?.0)
+    Ok(Identity::open_or_create(&dir, Owner { cluster: CLUSTER, node: NodeId::new(1) }, 7)?.0)
 }
 
 /// Writes a log of three segments with two clean shutdowns. Returns the disk after the first shutdown and after the second.
@@ -46,7 +46,7 @@ fn put_back(disk: &SimDisk, before: &SimDisk, name: &str) {
     disk.plant(name, &before.contents(name).unwrap());
 }
 
-/// Asserts that the log cannot be opened, whether the option `opens_damaged` is on or off. Both error messages and one finding of `inspect` must
+/// Asserts that the log cannot be opened, whether the option `allow_damage` is on or off. Both error messages and one finding of `inspect` must
 /// contain the text `words`.
 fn check_refused(disk: &SimDisk, words: &str) {
     for opened in [
@@ -54,7 +54,7 @@ fn check_refused(disk: &SimDisk, words: &str) {
         open_damaged(&disk.fork(Rng::new(1)), SEGMENT_BYTES).map(|_| ()),
     ] {
         let error = opened.unwrap_err();
-        assert!(matches!(&error, LogError::Corrupt { what, .. } if what.contains(words)), "{error}");
+        assert!(matches!(&error, LogError::Corrupt { reason: what, .. } if what.contains(words)), "{error}");
     }
     let mut damages = Vec::new();
     let look = inspect(disk, false, &mut |finding| {
@@ -101,13 +101,13 @@ fn a_log_without_closed_or_with_one_of_the_two_is_opened() {
             }
             let (log, stored) = open(&disk, SEGMENT_BYTES).unwrap();
             assert_eq!((stored.last, stored.hard_state), (EntryId::new(1, 14), vote(99, 2)));
-            assert!(log.notes()[0].starts_with(&format!("{gone} at byte 0")), "{:?}", log.notes());
+            assert!(log.warnings()[0].starts_with(&format!("{gone} at byte 0")), "{:?}", log.warnings());
         }
     }
     disk.uproot(FILES[0]);
     disk.uproot(FILES[1]);
     let (log, stored) = open(&disk, SEGMENT_BYTES).unwrap();
-    assert_eq!((stored.last, log.notes().len()), (EntryId::new(1, 14), 0));
+    assert_eq!((stored.last, log.warnings().len()), (EntryId::new(1, 14), 0));
 }
 
 #[test]
@@ -150,7 +150,7 @@ fn closed_is_durably_gone_before_the_first_change_and_not_before() {
         },
         |log, disk| {
             let meta = receive(disk, EntryId::new(99, 40), 100).unwrap();
-            let install = quorate_wal::Content {
+            let install = quorate_wal::WriteRequest {
                 number: quorate_raft::types::WriteNumber(1),
                 hard_state: None,
                 install: Some(&meta),

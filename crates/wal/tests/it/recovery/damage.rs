@@ -7,7 +7,7 @@ use quorate_raft::types::{ClusterId, EntryId, WriteNumber};
 use quorate_sim::disk::{Fault, SimDisk};
 use quorate_sim::rng::Rng;
 use quorate_wal::inspect::{FindingState, inspect};
-use quorate_wal::{Content, DataDir, Identity, Log, LogError, LogOptions, Wanted};
+use quorate_wal::{DataDir, Identity, Log, LogError, LogOptions, Owner, WriteRequest};
 
 use crate::support::fixtures::{CLUSTER, START, command, commands, members, open, options, persist, vote};
 
@@ -15,7 +15,7 @@ use crate::support::fixtures::{CLUSTER, START, command, commands, members, open,
 fn sound() -> (SimDisk, Stored) {
     let disk = SimDisk::new(Rng::new(1));
     let dir = DataDir::open(disk.clone()).unwrap();
-    let wanted = Wanted { cluster: CLUSTER, node: quorate_raft::types::NodeId::new(1) };
+    let wanted = Owner { cluster: CLUSTER, node: quorate_raft::types::NodeId::new(1) };
     let (mut identity, created) = Identity::open_or_create(&dir, wanted, 77).unwrap();
     assert!(created);
     drop(dir);
@@ -55,7 +55,7 @@ fn changed(name: &str, change: impl FnOnce(&mut Vec<u8>)) -> Result<Stored, LogE
 /// Asserts that opening failed because of damage in `file` at `offset`, with a description that contains `words`.
 fn check_damage(result: Result<Stored, LogError>, file: &str, offset: u64, words: &str) {
     match result {
-        Err(LogError::Corrupt { file: found, offset: at, what }) => {
+        Err(LogError::Corrupt { file: found, offset: at, reason: what }) => {
             assert!(found == file && at == offset && what.contains(words), "{found}:{at}: {what}");
         }
         Err(error) => panic!("{error}"),
@@ -101,7 +101,7 @@ fn a_flipped_bit_anywhere_is_found_or_changes_nothing() {
 /// Opens the node's identity files (`NODE` and `PEERS`) and its log. Returns `None` if any of them is reported as corrupt.
 fn open_all(disk: &SimDisk) -> Option<Stored> {
     let dir = DataDir::open(disk.clone()).unwrap();
-    let wanted = Wanted { cluster: CLUSTER, node: quorate_raft::types::NodeId::new(1) };
+    let wanted = Owner { cluster: CLUSTER, node: quorate_raft::types::NodeId::new(1) };
     match Identity::open_or_create(&dir, wanted, 1) {
         Ok((identity, created)) => {
             assert!(!created && identity.incarnation() == 77);
@@ -180,7 +180,9 @@ fn a_segment_that_is_gone_swapped_emptied_or_older_is_damage() {
     }
     let (disk, _) = sound();
     disk.uproot(&segment(3));
-    assert!(matches!(reopened(&disk), Err(LogError::Corrupt { what, .. }) if what.contains("goes on in")));
+    assert!(
+        matches!(reopened(&disk), Err(LogError::Corrupt { reason: what, .. }) if what.contains("goes on in"))
+    );
 
     let (disk, _) = sound();
     for number in 1..=3 {
@@ -208,9 +210,9 @@ fn a_segment_that_is_gone_swapped_emptied_or_older_is_damage() {
         let seal = bytes.chunks(SECTOR).rposition(|sector| sector.iter().any(|byte| *byte != 0)).unwrap();
         bytes[seal * SECTOR..].fill(0);
     });
-    assert!(matches!(unsealed, Err(LogError::Corrupt { what, .. }) if what.contains("no seal")));
+    assert!(matches!(unsealed, Err(LogError::Corrupt { reason: what, .. }) if what.contains("no seal")));
     let behind = changed(&segment(1), |bytes| *bytes.last_mut().unwrap() = 1);
-    assert!(matches!(behind, Err(LogError::Corrupt { what, .. }) if what.contains("after the seal")));
+    assert!(matches!(behind, Err(LogError::Corrupt { reason: what, .. }) if what.contains("after the seal")));
 
     let (disk, _) = sound();
     disk.uproot("LOG");
@@ -236,14 +238,14 @@ fn a_log_without_the_identity_of_its_store_is_refused_and_nothing_changes() {
     for name in ["NODE".to_owned(), "LOG".to_owned(), "PEERS".to_owned(), segment(3), segment(2)] {
         disk.uproot(&name);
         let dir = DataDir::open(disk.clone()).unwrap();
-        let wanted = Wanted { cluster: CLUSTER, node: quorate_raft::types::NodeId::new(1) };
+        let wanted = Owner { cluster: CLUSTER, node: quorate_raft::types::NodeId::new(1) };
         let found = Identity::open_or_create(&dir, wanted, 78).unwrap_err();
-        let LogError::Corrupt { file, what, .. } = &found else { panic!("{found}") };
+        let LogError::Corrupt { file, reason: what, .. } = &found else { panic!("{found}") };
         assert!(file == "NODE" && what.contains("is missing, but a log is here"), "{found}");
     }
     let dir = DataDir::open(disk.clone()).unwrap();
     disk.uproot(&segment(1));
-    let wanted = Wanted { cluster: CLUSTER, node: quorate_raft::types::NodeId::new(1) };
+    let wanted = Owner { cluster: CLUSTER, node: quorate_raft::types::NodeId::new(1) };
     assert!(Identity::open_or_create(&dir, wanted, 78).unwrap().1, "an empty data directory is a new store");
 }
 
@@ -266,13 +268,13 @@ fn a_segment_of_another_history_is_damage_and_one_of_another_cluster_is_named() 
     let other = LogOptions { segment_bytes: SEGMENT_BYTES, ..LogOptions::new(cluster, Some(members())) };
     let opened = Log::open(DataDir::open(disk.clone()).unwrap(), other.clone());
     assert!(
-        matches!(opened, Err(LogError::OtherCluster { found, wanted, .. }) if found == CLUSTER && wanted == cluster)
+        matches!(opened, Err(LogError::ClusterMismatch { found, expected: wanted, .. }) if found == CLUSTER && wanted == cluster)
     );
     let foreign = SimDisk::new(Rng::new(3));
     drop(Log::open(DataDir::open(foreign.clone()).unwrap(), other).unwrap());
     disk.plant(&segment(1), &foreign.contents(&segment(1)).unwrap());
     let opened = open(&disk, SEGMENT_BYTES);
-    assert!(matches!(opened, Err(LogError::OtherCluster { file, .. }) if file == segment(1)));
+    assert!(matches!(opened, Err(LogError::ClusterMismatch { file, .. }) if file == segment(1)));
 }
 
 /// A disk that reports a sync without doing it is outside of the crash model. The log still notices it if anything
@@ -286,7 +288,7 @@ fn a_sync_that_did_nothing_is_noticed_when_the_log_went_on() {
         persist(&mut log, 1, None, &commands(1, 2..=4)).unwrap();
         disk.inject(Fault::SyncLie, 0);
         persist(&mut log, 2, None, &commands(1, 5..=9)).unwrap();
-        log.write(&[Content {
+        log.write(&[WriteRequest {
             number: WriteNumber(3),
             hard_state: None,
             install: None,

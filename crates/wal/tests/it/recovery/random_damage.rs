@@ -11,7 +11,7 @@ use std::path::{Path, PathBuf};
 use quorate_raft::entry::Entry;
 use quorate_raft::types::{EntryId, NodeId};
 use quorate_sim::rng::Rng;
-use quorate_wal::{DataDir, Identity, Log, RealDisk, Wanted};
+use quorate_wal::{DataDir, Identity, Log, Owner, RealDisk};
 
 use crate::crash::snapshot::{Model, state_len};
 use crate::support::fixtures::{CLUSTER, START, commands, members, options, persist, vote};
@@ -59,7 +59,7 @@ fn written(seed: u64, closed: bool) -> Directory {
     let Place { root, disk, _dir } = Place::new();
     let mut rng = Rng::stream(seed, "files");
     let data = DataDir::open(disk.clone()).unwrap();
-    let wanted = Wanted { cluster: CLUSTER, node: NodeId::new(1) };
+    let wanted = Owner { cluster: CLUSTER, node: NodeId::new(1) };
     let (mut identity, _) = Identity::open_or_create(&data, wanted, INCARNATION).unwrap();
     let (mut log, _) = Log::open(data, options(SEGMENT_BYTES)).unwrap();
     let (mut model, mut peers) = (Model::new(), BTreeMap::new());
@@ -318,7 +318,7 @@ fn a_log_that_cuts_forgets_or_goes_back_would_be_found_out() {
     let place = Place::new();
     let made = |votes: bool, entries: &[Entry]| {
         let disk = place.write(&Files::new()).clone();
-        let wanted = Wanted { cluster: CLUSTER, node: NodeId::new(1) };
+        let wanted = Owner { cluster: CLUSTER, node: NodeId::new(1) };
         let data = DataDir::open(disk.clone()).unwrap();
         Identity::open_or_create(&data, wanted, INCARNATION).unwrap();
         let (mut log, _) = Log::open(data, options(SEGMENT_BYTES)).unwrap();

@@ -7,7 +7,7 @@ use quorate_raft::entry::{Entry, Payload};
 use quorate_raft::types::{EntryId, Index, NodeId, WriteNumber};
 use quorate_sim::disk::SimDisk;
 use quorate_sim::rng::Rng;
-use quorate_wal::{Content, DataDir, Identity, Log, LogError, Wanted};
+use quorate_wal::{DataDir, Identity, Log, LogError, Owner, WriteRequest};
 
 use crate::support::fixtures::{
     CLUSTER, START, command, commands, covers, crash, members, open, open_damaged, persist, receive, state,
@@ -18,7 +18,7 @@ use crate::support::oracle::{INCARNATION, Outcome, Truth};
 /// A log of three segments with a truncation, votes, a membership and a payload of zeros; closed cleanly if `closed`.
 fn sound(closed: bool) -> (SimDisk, Truth) {
     let disk = SimDisk::new(Rng::new(1));
-    let wanted = Wanted { cluster: CLUSTER, node: NodeId::new(1) };
+    let wanted = Owner { cluster: CLUSTER, node: NodeId::new(1) };
     let dir = DataDir::open(disk.clone()).unwrap();
     let (mut identity, _) = Identity::open_or_create(&dir, wanted, INCARNATION).unwrap();
     drop(dir);
@@ -191,7 +191,7 @@ fn a_write_that_went_elsewhere_in_its_segment_is_never_lost_silently() {
     let (mut ended, mut behind) = (BTreeMap::new(), 0);
     for seed in 0..300 {
         let disk = SimDisk::new(Rng::new(seed));
-        let wanted = Wanted { cluster: CLUSTER, node: NodeId::new(1) };
+        let wanted = Owner { cluster: CLUSTER, node: NodeId::new(1) };
         let dir = DataDir::open(disk.clone()).unwrap();
         Identity::open_or_create(&dir, wanted, INCARNATION).unwrap();
         drop(dir);
@@ -228,7 +228,7 @@ fn the_last_write_is_found_out_when_it_went_into_another_segment() {
     assert_ne!(file, last_file);
     let error = open_damaged(&disk, SEGMENT_BYTES).map(|_| ()).unwrap_err();
     assert!(
-        matches!(&error, LogError::Corrupt { file: named, what, .. }
+        matches!(&error, LogError::Corrupt { file: named, reason: what, .. }
         if *named == file && what.contains("this is the batch that belongs")),
         "{error}"
     );
@@ -242,7 +242,7 @@ fn a_repaired_entry_is_served_and_stays_repaired_and_its_record_may_be_damaged_a
     assert_eq!(stored.damaged, [EntryId::new(2, 6), EntryId::new(3, 12)]);
     assert!(log.plan(Index(6), Index(6), 100).is_none(), "what is lost is not served");
     let entry = truth.entries[5].clone();
-    let content = Content {
+    let content = WriteRequest {
         number: WriteNumber(1),
         hard_state: None,
         install: None,
@@ -289,7 +289,7 @@ fn a_damaged_batch_stays_damaged_when_the_proof_that_it_was_durable_is_gone() {
                 (damaged.clone(), EntryId::new(3, 16)),
                 "start {start}"
             );
-            let vote = Content {
+            let vote = WriteRequest {
                 number: WriteNumber(1),
                 hard_state: Some(vote(9, 2)),
                 install: None,
@@ -324,7 +324,7 @@ fn an_entry_of_another_term_is_no_repair() {
     let (disk, _) = sound(false);
     flip(&disk, &[place(&disk, "command 2:6")]);
     let (mut log, _) = open_damaged(&disk, SEGMENT_BYTES).unwrap();
-    let content = Content {
+    let content = WriteRequest {
         number: WriteNumber(1),
         hard_state: None,
         install: None,
@@ -367,14 +367,14 @@ fn a_lost_snapshot_is_said_and_one_from_a_peer_takes_its_place_without_cutting_t
             (stored.snapshot_lost, stored.base, stored.last),
             (Some(known), base, EntryId::new(1, 40))
         );
-        assert!(stored.snapshot.is_none() && !log.notes().is_empty());
+        assert!(stored.snapshot.is_none() && !log.warnings().is_empty());
         drop(log);
         // The next start reports the lost snapshot again. Then a peer offers a snapshot that is older than the lost one.
         let (mut log, stored) = open_damaged(&disk, 4096).unwrap();
         assert_eq!(stored.snapshot_lost, Some(known));
         let last = EntryId::new(1, base.index.0 + 2);
         let meta = receive(&disk, last, 700).unwrap();
-        let content = Content {
+        let content = WriteRequest {
             number: WriteNumber(1),
             hard_state: Some(vote(7, 2)),
             install: Some(&meta),
@@ -401,7 +401,7 @@ fn an_older_snapshot_that_meets_the_log_is_used_instead_of_a_damaged_one() {
     let (log, stored) = open_damaged(&disk, 4096).unwrap();
     assert_eq!((stored.snapshot, stored.snapshot_lost), (Some(covers(EntryId::new(1, 30))), None));
     assert_eq!(stored.base, base);
-    assert!(log.notes()[0].contains("chunk"), "{:?}", log.notes());
+    assert!(log.warnings()[0].contains("chunk"), "{:?}", log.warnings());
     // A log that was never compacted needs no snapshot.
     let (disk, truth) = sound(false);
     take(&disk, EntryId::new(2, 8), 400).unwrap();
@@ -422,7 +422,7 @@ fn damage_below_a_snapshot_is_not_missed() {
     // The install of a snapshot that covers the last damaged entry completes the repair.
     let (mut log, _) = open_damaged(&disk, SEGMENT_BYTES).unwrap();
     let meta = receive(&disk, EntryId::new(3, 13), 300).unwrap();
-    let content = Content {
+    let content = WriteRequest {
         number: WriteNumber(1),
         hard_state: None,
         install: Some(&meta),
@@ -496,7 +496,13 @@ fn repairing(stop_after: Option<u64>) -> (SimDisk, usize) {
             [(1, vec![of(0)], &[][..]), (2, vec![of(1), of(2)], &more[..1]), (3, vec![of(3)], &more[1..])]
         {
             let number = WriteNumber(number);
-            log.write(&[Content { number, hard_state: None, install: None, repaired: &repaired, entries }])?;
+            log.write(&[WriteRequest {
+                number,
+                hard_state: None,
+                install: None,
+                repaired: &repaired,
+                entries,
+            }])?;
             log.sync()?;
             synced += repaired.len();
         }

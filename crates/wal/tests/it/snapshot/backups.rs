@@ -4,7 +4,7 @@ use quorate_raft::level::Level;
 use quorate_raft::types::EntryId;
 use quorate_sim::disk::SimDisk;
 use quorate_sim::rng::Rng;
-use quorate_wal::{LogError, SnapshotFile, SnapshotOptions, found_from_backup, owner_of};
+use quorate_wal::{LogError, SnapshotFile, SnapshotOptions, bootstrap_from_backup, owner_of};
 
 use crate::bootstrap::{NEW, founding_after, start};
 use crate::support::fixtures::{CHUNK_BYTES, snapshot_options, state, take};
@@ -30,7 +30,7 @@ fn open(bytes: &[u8]) -> Result<SnapshotFile<SimDisk>, LogError> {
 /// Checks `bytes` as a backup, expects damage, and returns its offset and description.
 fn damage(bytes: &[u8]) -> (usize, String) {
     match open(bytes).and_then(|file| file.check()) {
-        Err(LogError::Corrupt { file, offset, what }) if file == NAME => {
+        Err(LogError::Corrupt { file, offset, reason: what }) if file == NAME => {
             (usize::try_from(offset).unwrap(), what)
         }
         other => panic!("{other:?}"),
@@ -72,7 +72,7 @@ fn a_file_that_is_cut_short_or_too_long_or_no_backup_is_refused() {
 fn a_new_log_begins_with_the_state_of_the_backup() {
     let founding = founding_after(LAST);
     let disk = SimDisk::new(Rng::new(3));
-    found_from_backup(open(&backup()).unwrap(), &disk, &founding).unwrap();
+    bootstrap_from_backup(open(&backup()).unwrap(), &disk, &founding).unwrap();
     disk.crash_losing_all();
     let stored = start(&disk).unwrap();
     assert_eq!((stored.last, stored.hard_state), (founding.entry.id, founding.hard_state));
@@ -84,7 +84,7 @@ fn a_new_log_begins_with_the_state_of_the_backup() {
     let mut damaged = backup();
     *damaged.last_mut().unwrap() ^= 1;
     let disk = SimDisk::new(Rng::new(4));
-    let refused = found_from_backup(open(&damaged).unwrap(), &disk, &founding);
+    let refused = bootstrap_from_backup(open(&damaged).unwrap(), &disk, &founding);
     assert!(matches!(refused, Err(LogError::Corrupt { .. })), "{refused:?}");
     assert_eq!(owner_of(&disk).unwrap(), None, "no node starts there");
 }

@@ -7,7 +7,7 @@ use quorate_raft::stored::Stored;
 use quorate_raft::types::{EntryId, Index, WriteNumber};
 use quorate_sim::disk::{Fault, SimDisk};
 use quorate_sim::rng::Rng;
-use quorate_wal::{Content, Incoming, Log, LogError, SnapshotFile, incoming};
+use quorate_wal::{IncomingSnapshot, Log, LogError, SnapshotFile, WriteRequest, incoming};
 
 use crate::support::fixtures::{
     CHUNK_BYTES, chunks_of, command, commands, covers, newest, open, persist, receive, snapshot_options,
@@ -95,7 +95,7 @@ fn a_snapshot_arrives_in_chunks_that_are_checked_and_resumed_and_never_mixed() {
     let (last, other) = (EntryId::new(2, 40), EntryId::new(2, 44));
     let (chunks, others) = (chunks_of(last, 5000), chunks_of(other, 5000));
     let options = snapshot_options(1);
-    let mut arriving = Incoming::begin(&disk, options, &chunks[0]).unwrap();
+    let mut arriving = IncomingSnapshot::begin(&disk, options, &chunks[0]).unwrap();
     assert!(arriving.take(1, &chunks[1]).unwrap());
     assert!(!arriving.take(1, &chunks[1]).unwrap(), "doubled");
     assert!(!arriving.take(3, &chunks[3]).unwrap(), "too early");
@@ -107,24 +107,24 @@ fn a_snapshot_arrives_in_chunks_that_are_checked_and_resumed_and_never_mixed() {
     assert!(arriving.take(2, &chunks[2]).unwrap() && arriving.next() == 3);
     drop(arriving);
 
-    let mut resumed = Incoming::begin(&disk, options, &chunks[0]).unwrap();
+    let mut resumed = IncomingSnapshot::begin(&disk, options, &chunks[0]).unwrap();
     assert_eq!((resumed.next(), resumed.name().last), (3, last), "what was there is kept");
     for number in 3..resumed.chunks() {
         assert!(resumed.take(number, &chunks[usize::try_from(number).unwrap()]).unwrap());
     }
     assert_eq!(resumed.finish().unwrap(), covers(last));
 
-    let fresh = Incoming::begin(&disk, options, &others[0]).unwrap();
+    let fresh = IncomingSnapshot::begin(&disk, options, &others[0]).unwrap();
     assert_eq!(fresh.next(), 1, "another snapshot starts with its first chunk");
     drop(fresh);
-    let again = Incoming::begin(&disk, options, &chunks[0]).unwrap();
+    let again = IncomingSnapshot::begin(&disk, options, &chunks[0]).unwrap();
     assert_eq!(again.next(), 1, "and so does the first one after it");
     drop(again);
     incoming::remove(&disk).unwrap();
     incoming::remove(&disk).unwrap();
     let mut header = chunks[0].to_vec();
     header[50] ^= 1;
-    assert!(matches!(Incoming::begin(&disk, options, &header.into()), Err(LogError::Corrupt { .. })));
+    assert!(matches!(IncomingSnapshot::begin(&disk, options, &header.into()), Err(LogError::Corrupt { .. })));
 }
 
 /// Regression test: the length limit for a snapshot header was checked when a snapshot file was opened, but not when the header arrived from a peer.
@@ -139,7 +139,7 @@ fn a_header_that_no_start_could_read_is_refused_when_it_arrives() {
     header[32..36].copy_from_slice(&len.to_le_bytes());
     let checksum = crc32c::crc32c(&header);
     header.extend(checksum.to_le_bytes());
-    let begun = Incoming::begin(&disk, snapshot_options(1), &header.into());
+    let begun = IncomingSnapshot::begin(&disk, snapshot_options(1), &header.into());
     assert!(matches!(begun.map(|_| ()), Err(LogError::Corrupt { .. })));
 }
 
@@ -198,14 +198,14 @@ fn an_install_begins_the_log_anew_and_the_log_goes_on_behind_it() {
     let last = EntryId::new(3, 30);
     let meta = receive(&disk, last, 3000).unwrap();
     let entries = commands(3, 31..=33);
-    let install = Content {
+    let install = WriteRequest {
         number: WriteNumber(99),
         hard_state: Some(vote(3, 2)),
         install: Some(&meta),
         repaired: &[],
         entries: &entries,
     };
-    let before = Content {
+    let before = WriteRequest {
         number: WriteNumber(98),
         hard_state: None,
         install: None,

@@ -6,15 +6,15 @@ use std::sync::Arc;
 use bytes::Bytes;
 use quorate_raft::entry::{Entry, HardState, Membership, Payload};
 use quorate_raft::level::Level;
-use quorate_raft::snapshot::{SnapshotMeta, SnapshotName};
+use quorate_raft::snapshot::{SnapshotId, SnapshotMeta};
 use quorate_raft::stored::Stored;
 use quorate_raft::types::{ClusterId, EntryId, GroupId, Index, NodeId, StartId, Term, WriteNumber};
 use quorate_sim::disk::SimDisk;
 use quorate_sim::rng::Rng;
 use quorate_wal::disk::Disk;
 use quorate_wal::{
-    Content, DataDir, Incoming, Log, LogError, LogOptions, SnapshotFile, SnapshotOptions, SnapshotWriter,
-    Spare,
+    DataDir, IncomingSnapshot, Log, LogError, LogOptions, PreallocatedSegment, SnapshotFile, SnapshotOptions,
+    SnapshotWriter, WriteRequest,
 };
 
 /// The cluster id that the tests use.
@@ -27,7 +27,7 @@ pub(crate) fn options(segment_bytes: u64) -> LogOptions {
 
 /// The membership that all tests use: the voters 1, 2 and 3.
 pub(crate) fn members() -> Membership {
-    Membership::of_voters([1, 2, 3].map(NodeId::new))
+    Membership::from_voters([1, 2, 3].map(NodeId::new))
 }
 
 /// Creates an entry with a command of `len` bytes. Its content is derived from `term` and `index`.
@@ -49,7 +49,7 @@ pub(crate) fn commands(term: u64, indices: std::ops::RangeInclusive<u64>) -> Vec
 
 /// A hard state with a vote for `node` in `term`; node 0 means no vote.
 pub(crate) fn vote(term: u64, node: u64) -> HardState {
-    HardState { term: Term(term), vote: NodeId::checked(node), behind: false }
+    HardState { term: Term(term), vote: NodeId::checked(node), rolled_back: false }
 }
 
 /// Opens the log on a disk.
@@ -62,7 +62,7 @@ pub(crate) fn open_damaged<D: Disk + Clone>(
     disk: &D,
     segment_bytes: u64,
 ) -> Result<(Log<D>, Stored), LogError> {
-    let options = LogOptions { opens_damaged: true, ..options(segment_bytes) };
+    let options = LogOptions { allow_damage: true, ..options(segment_bytes) };
     Log::open(DataDir::open(disk.clone())?, options)
 }
 
@@ -73,7 +73,13 @@ pub(crate) fn persist<D: Disk>(
     hard_state: Option<HardState>,
     entries: &[Entry],
 ) -> Result<(), LogError> {
-    log.write(&[Content { number: WriteNumber(number), hard_state, install: None, repaired: &[], entries }])?;
+    log.write(&[WriteRequest {
+        number: WriteNumber(number),
+        hard_state,
+        install: None,
+        repaired: &[],
+        entries,
+    }])?;
     let durable = log.sync()?;
     assert_eq!(durable.number(), WriteNumber(number));
     Ok(())
@@ -81,9 +87,9 @@ pub(crate) fn persist<D: Disk>(
 
 /// Prepares the pre-zeroed file for the next segment if the log asks for one. Errors are ignored, because the log also works without the file.
 pub(crate) fn prepare_next_segment(log: &mut Log<SimDisk>) {
-    if let Some(len) = log.wants_spare() {
-        let spare = Spare::prepare(log.disk(), len).ok();
-        log.take_spare(spare);
+    if let Some(len) = log.preallocation_due() {
+        let spare = PreallocatedSegment::prepare(log.disk(), len).ok();
+        log.set_preallocated(spare);
     }
 }
 
@@ -148,7 +154,7 @@ pub(crate) fn state(last: EntryId, len: usize) -> Vec<u8> {
 }
 
 /// Takes a snapshot that ends with this entry.
-pub(crate) fn take<D: Disk + Clone>(disk: &D, last: EntryId, len: usize) -> Result<SnapshotName, LogError> {
+pub(crate) fn take<D: Disk + Clone>(disk: &D, last: EntryId, len: usize) -> Result<SnapshotId, LogError> {
     let mut writer = SnapshotWriter::begin(disk.clone(), snapshot_options(CHUNK_BYTES), covers(last))?;
     let written = writer.write_all(&state(last, len));
     written.map_err(|source| LogError::Io { action: "cannot write", file: "snapshot".to_owned(), source })?;
@@ -170,7 +176,7 @@ pub(crate) fn receive<D: Disk + Clone>(
     len: usize,
 ) -> Result<SnapshotMeta, LogError> {
     let chunks = chunks_of(last, len);
-    let mut incoming = Incoming::begin(disk, snapshot_options(1), &chunks[0])?;
+    let mut incoming = IncomingSnapshot::begin(disk, snapshot_options(1), &chunks[0])?;
     while incoming.next() < incoming.chunks() {
         let number = incoming.next();
         assert!(incoming.take(number, &chunks[usize::try_from(number).unwrap()])?);

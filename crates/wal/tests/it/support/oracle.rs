@@ -7,7 +7,7 @@ use quorate_raft::entry::{Entry, HardState, Payload};
 use quorate_raft::stored::Stored;
 use quorate_raft::types::{EntryId, Index, NodeId, Term, WriteNumber};
 use quorate_wal::disk::Disk;
-use quorate_wal::{Content, DataDir, Identity, Log, LogError, LogOptions, Wanted};
+use quorate_wal::{DataDir, Identity, Log, LogError, LogOptions, Owner, WriteRequest};
 
 use crate::support::fixtures::{CLUSTER, command, newest, options, state};
 
@@ -52,14 +52,14 @@ impl Truth {
     /// Opens the log on `disk` and compares it with the acknowledged data. If the log reports damage, also repairs the damaged
     /// entries, appends an entry, and opens and compares the log again.
     pub(crate) fn check<D: Disk + Clone>(&self, disk: &D, segment_bytes: u64) -> Result<Outcome, String> {
-        let options = LogOptions { opens_damaged: true, ..options(segment_bytes) };
+        let options = LogOptions { allow_damage: true, ..options(segment_bytes) };
         let (mut log, stored) = match self.open(disk, &options)? {
             Some(opened) => opened,
             None => return Ok(Outcome::Refused),
         };
         self.compare(disk, &log, &stored)?;
         let whole = stored.damaged.is_empty() && stored.snapshot_lost.is_none();
-        let outcome = match (whole, log.notes().is_empty()) {
+        let outcome = match (whole, log.warnings().is_empty()) {
             (true, true) => Outcome::Whole,
             (true, false) => Outcome::Told,
             (false, false) => Outcome::Listed,
@@ -72,7 +72,7 @@ impl Truth {
         let failed = |error: LogError| format!("after the start: {error}");
         let repaired: Vec<Entry> = stored.damaged.iter().map(|id| self.entry(id.index).clone()).collect();
         let next = command(self.last().term.0, self.last().index.0 + 1, 77);
-        let content = Content {
+        let content = WriteRequest {
             number: WriteNumber(1),
             hard_state: None,
             install: None,
@@ -102,13 +102,13 @@ impl Truth {
         let opened = || -> Result<(Identity<D>, bool, Log<D>, Stored), LogError> {
             let dir = DataDir::open(disk.clone())?;
             let (identity, created) =
-                Identity::open_or_create(&dir, Wanted { cluster: CLUSTER, node: NodeId::new(1) }, 1)?;
+                Identity::open_or_create(&dir, Owner { cluster: CLUSTER, node: NodeId::new(1) }, 1)?;
             let (log, stored) = Log::open(dir, options.clone())?;
             Ok((identity, created, log, stored))
         };
         let (identity, created, log, stored) = match opened() {
             Ok(opened) => opened,
-            Err(LogError::Corrupt { .. } | LogError::OtherCluster { .. }) => {
+            Err(LogError::Corrupt { .. } | LogError::ClusterMismatch { .. }) => {
                 return Ok(None);
             }
             Err(error) => return Err(format!("neither opened nor refused: {error}")),

@@ -6,16 +6,16 @@ use std::str::FromStr;
 
 use serde::{Deserialize, Serialize};
 
-/// The built-in roles that permit HTTP requests, lowest first. Each role has all permissions of the lower roles.
+/// The built-in roles, lowest first. Each includes the permissions of those before it.
 #[derive(Copy, Clone, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub enum Role {
     /// May read machines, instances and the state of the cluster.
     Reader,
     /// May create instances and propose transitions.
     Proposer,
-    /// May apply definitions of machines.
+    /// May apply machine definitions.
     Definer,
-    /// This role may change the cluster, its settings and its principals.
+    /// May change the cluster, its settings and its principals.
     Operator,
 }
 
@@ -23,7 +23,7 @@ impl Role {
     /// Every role, the lowest first.
     pub const ALL: [Role; 4] = [Role::Reader, Role::Proposer, Role::Definer, Role::Operator];
 
-    /// The name of the role.
+    /// The role name.
     pub const fn name(self) -> &'static str {
         match self {
             Role::Reader => "reader",
@@ -34,14 +34,14 @@ impl Role {
     }
 }
 
-/// A role of a principal, for all machines or for some of them. Its text is `ROLE` or `ROLE:PREFIX`.
+/// A role granted to a principal, for all machines or for some of them. Written as `ROLE` or `ROLE:PREFIX`.
 ///
 /// The name need not be one of [`Role::ALL`]: an application may have roles of its own.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Grant {
-    /// The name of the role.
+    /// The role name.
     pub role: String,
-    /// The role is for the machines whose names start with this text. Empty: for all machines, and for the cluster.
+    /// The name prefix of the machines that the role covers. If empty, it covers all machines and the cluster.
     pub machines: String,
 }
 
@@ -77,7 +77,7 @@ impl FromStr for Grant {
         let (role, machines) = match text.split_once(':') {
             Some((_, "")) => {
                 return Err(format!(
-                    "{text:?} has no prefix after the colon; leave the colon out for all machines"
+                    "{text:?} has no prefix after the colon; omit the colon to cover all machines"
                 ));
             }
             Some((role, machines)) => (role, Some(machines)),
@@ -113,21 +113,21 @@ pub fn check_principal(name: &str) -> Result<(), String> {
 fn check_word(text: &str) -> Result<(), &'static str> {
     let fits = |byte: u8| byte.is_ascii_alphanumeric() || b".-_".contains(&byte);
     if !(1..=MAX_WORD_BYTES).contains(&text.len()) {
-        Err("does not have 1 to 64 characters")
+        Err("must have 1 to 64 characters")
     } else if !text.bytes().all(fits) {
-        Err("has characters other than ASCII letters, digits, `.`, `-` and `_`")
+        Err("may contain only ASCII letters, digits, `.`, `-` and `_`")
     } else {
         Ok(())
     }
 }
 
-/// The maximum length, in bytes, of a principal's name, of a role's name, and of the `PREFIX` in `ROLE:PREFIX`.
+/// The maximum length of a principal name, role name or prefix, in bytes.
 const MAX_WORD_BYTES: usize = 64;
 
-/// The answer to `GET /v1/access`: what the caller may do.
+/// The response to `GET /v1/access`: what the caller may do.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct Access {
-    /// The name of the caller. Absent if the server runs without certificates: in that mode, it does not authenticate callers.
+    /// The name of the caller. Absent if the server runs without TLS, and so does not authenticate callers.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub name: Option<String>,
     /// The roles, each as `ROLE` or `ROLE:PREFIX`.
@@ -145,17 +145,17 @@ pub struct AddPrincipal {
     pub token_sha256: Option<String>,
 }
 
-/// The answer to a change of a principal. It is sent once the change is in effect on every node.
+/// The response to a change of a principal. It is sent once the change is in effect on every node.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct PrincipalChanged {
-    /// The name of the principal.
+    /// The principal name.
     pub name: String,
     /// The cluster id that the principal must put into signed proposals.
     #[serde(default)]
     pub cluster: String,
 }
 
-/// The answer to `GET /v1/principals`.
+/// The response to `GET /v1/principals`.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct PrincipalList {
     /// All principals, sorted by name.
@@ -165,7 +165,7 @@ pub struct PrincipalList {
 /// One principal in a list. The token is not included, because the cluster stores only its hash.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct PrincipalRow {
-    /// The name of the principal.
+    /// The principal name.
     pub name: String,
     /// How the principal authenticates: `token` or `certificate`.
     pub by: String,

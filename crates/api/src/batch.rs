@@ -1,4 +1,4 @@
-//! The lines of `POST /v1/proposals`: many proposals and creations in one request, each with an answer of its own.
+//! The lines of `POST /v1/proposals`: many proposals and creations in one request, each with a response of its own.
 
 use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value};
@@ -11,9 +11,9 @@ use crate::proposal::Expect;
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Mutation {
-    /// The name of the machine.
+    /// The machine name.
     pub machine: String,
-    /// The id of the instance.
+    /// The instance id.
     pub id: String,
     /// The name of the proposed event.
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -61,13 +61,13 @@ pub struct BatchEnd {
     pub error: Option<Problem>,
 }
 
-/// The answer to one line of a batch request.
+/// The response to one line of a batch request.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 #[serde(untagged, try_from = "AnswerFields")]
 pub enum BatchAnswer {
     /// This line of the batch request has an outcome: created, committed, ignored or rejected.
     Outcome(Outcome),
-    /// This line of the batch failed with an error. The other lines still get their own answers.
+    /// This line of the batch failed with an error. The other lines still get their own responses.
     Problem(Problem),
 }
 

@@ -4,7 +4,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::webhooks::WebhookState;
 
-/// The answer to `GET /v1/cluster`: the state of each member, or the reason why it did not answer.
+/// The response to `GET /v1/cluster`: the state of each member, or the reason why it did not respond.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct ClusterStatus {
     /// The id of the cluster to which the reporting node belongs: 32 hex digits. Absent until the cluster is bootstrapped.
@@ -13,25 +13,25 @@ pub struct ClusterStatus {
     /// The id of the reporting node.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub node: Option<u64>,
-    /// The node id of the leader, if a member that answered knows it.
+    /// The node id of the leader, if a member that responded knows it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub leader: Option<u64>,
-    /// The number of voters, including voters that did not answer; absent if the node runs an older version.
+    /// The number of voters, including voters that did not respond; absent if the node runs an older version.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub voters: Option<u64>,
-    /// The members that answered the status request, sorted by node id.
+    /// The members that responded to the status request, sorted by node id.
     pub members: Vec<Member>,
-    /// The members that did not answer the status request, sorted by node id.
+    /// The members that did not respond the status request, sorted by node id.
     pub failed: Vec<MemberFailed>,
-    /// The webhooks that are not paused and get no events, sorted by name; absent if none.
+    /// The webhooks that are not paused but are not receiving events, sorted by name; absent if none.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub failing_webhooks: Vec<FailingWebhook>,
 }
 
-/// A webhook that gets no events. Its URL and its error are only shown to operators, in `GET /v1/webhooks`.
+/// A webhook that is not receiving events. Its URL and its error are only shown to operators, in `GET /v1/webhooks`.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct FailingWebhook {
-    /// The name of the webhook.
+    /// The webhook name.
     pub name: String,
     /// `active` if deliveries fail and are retried; otherwise the reason why they have stopped.
     pub state: WebhookState,
@@ -40,7 +40,7 @@ pub struct FailingWebhook {
 }
 
 impl ClusterStatus {
-    /// Returns the id of the reported leader if that node did not answer the status request.
+    /// Returns the id of the reported leader if that node did not respond the status request.
     /// This can happen because followers still report a dead leader until their election timeout expires.
     pub fn lost_leader(&self) -> Option<u64> {
         self.leader.filter(|leader| self.failed.iter().any(|failed| failed.id == *leader))
@@ -68,10 +68,10 @@ pub struct Member {
     pub role: String,
     /// Whether the member is a voter; otherwise it is a learner.
     pub voter: bool,
-    /// The priority of the node as a leader, from 0 to 100.
+    /// The node's leadership priority, from 0 to 100.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub priority: Option<u64>,
-    /// Whether the node recently stepped down because it was a slow leader, and now leaves the leadership to other nodes. Absent if false.
+    /// Whether the node recently stepped down because it was a slow leader, and now avoids leadership. Absent if false.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub rests: bool,
     /// Whether the node knows that it was removed from the cluster; absent if not.
@@ -86,10 +86,10 @@ pub struct Member {
     /// Whether the node has an empty data directory and belongs to no cluster yet. Absent if false.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub bootstrapping: bool,
-    /// How many entries are damaged on the disk and not yet repaired from other nodes; absent if none.
+    /// The number of corrupt log entries that peers have not yet repaired; absent if none.
     #[serde(default, skip_serializing_if = "is_zero")]
     pub damaged_entries: u64,
-    /// Whether the snapshot on the disk is damaged, so that the node needs one from another node; absent if not.
+    /// Whether the snapshot is corrupt, so that the node needs one from a peer; absent if not.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub state_lost: bool,
     /// The current term of the node.
@@ -106,9 +106,9 @@ pub struct Member {
     /// The last index that was compacted: the log starts after it. Absent if the log has all entries.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub base: Option<u64>,
-    /// How many committed entries of the cluster the node has not applied yet.
+    /// The number of committed entries that the node has not yet applied.
     pub lag: u64,
-    /// How far the clock of the node is ahead of that of the leader, in milliseconds; absent if the leader has not compared them.
+    /// How far the node's clock is ahead of the leader's, in milliseconds; absent if the leader has not compared them.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub clock_skew_ms: Option<i64>,
     /// How often the state of the node differed from that of another node; absent if never.
@@ -126,17 +126,17 @@ pub struct Member {
     /// The same for the CA that signed the node's certificate.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub ca_expires_in_s: Option<i64>,
-    /// The median duration of an fsync in the last minutes, in microseconds; absent before the first one.
+    /// The median fsync latency over the last few minutes, in microseconds; absent before the first one.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub fsync_p50_us: Option<u64>,
-    /// The 99th percentile of the duration of an fsync, in microseconds.
+    /// The 99th percentile of the fsync latency, in microseconds.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub fsync_p99_us: Option<u64>,
-    /// The median time from the arrival of a proposal at this node until it was committed, in the last ten seconds, in microseconds; absent without
+    /// The median commit latency of the proposals that this node received in the last ten seconds, in microseconds; absent without
     /// proposals.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub commit_p50_us: Option<u64>,
-    /// The 99th percentile of the time from the arrival of a proposal at this node until its commit, in microseconds.
+    /// The 99th percentile of the commit latency, in microseconds.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub commit_p99_us: Option<u64>,
     /// The version of Quorate on this node.
@@ -155,37 +155,37 @@ pub struct StateChecksum {
     pub value: String,
 }
 
-/// One member that did not answer.
+/// One member that did not respond.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct MemberFailed {
     /// The node id.
     pub id: u64,
-    /// The peer address at which the member did not answer.
+    /// The peer address at which the member did not respond.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub peer: Option<String>,
-    /// The reason why the member did not answer.
+    /// The reason why the member did not respond.
     pub reason: String,
     /// The member's address for clients, if the reporting node's settings have it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub api: Option<String>,
-    /// Whether a process answered at the peer address, but one side rejected the other's identity or certificate; absent if not.
+    /// Whether a process responded at the peer address, but one side rejected the other's identity or certificate; absent if not.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub rejected: bool,
 }
 
-/// The body of `POST /v1/cluster/transfer`. The body may be missing.
+/// The body of `POST /v1/cluster/transfer`. The body is optional.
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Transfer {
-    /// The next leader; if it is absent, the present leader chooses.
+    /// The next leader; if it is absent, the current leader chooses.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub to: Option<u64>,
 }
 
-/// The answer to `POST /v1/cluster/transfer`.
+/// The response to `POST /v1/cluster/transfer`.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct LeaderIs {
-    /// The node that leads now.
+    /// The current leader.
     pub leader: u64,
 }
 
@@ -216,7 +216,7 @@ fn yes() -> bool {
     true
 }
 
-/// The answer to `POST /v1/cluster/members`: the identity of the new node.
+/// The response to `POST /v1/cluster/members`: the identity of the new node.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct MemberAdded {
     /// The node id.
@@ -225,14 +225,14 @@ pub struct MemberAdded {
     pub cluster: String,
 }
 
-/// The answer to a promotion or a removal.
+/// The response to a promotion or a removal.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct MemberChanged {
     /// The node id.
     pub id: u64,
 }
 
-/// The body of `POST /v1/sessions`. If the session is open already, nothing changes.
+/// The body of `POST /v1/sessions`. If the session is already open, nothing changes.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct OpenSession {
@@ -240,14 +240,14 @@ pub struct OpenSession {
     pub id: String,
 }
 
-/// The answer to `POST /v1/sessions`.
+/// The response to `POST /v1/sessions`.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct SessionOpened {
     /// The session id.
     pub id: String,
 }
 
-/// The answer to `GET /v1/config`.
+/// The response to `GET /v1/config`.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct NodeConfig {
     /// The node id.
@@ -269,7 +269,7 @@ pub struct SettingValue {
     pub about: String,
 }
 
-/// The answer of `/livez` and `/readyz`.
+/// The response to `/livez` and `/readyz`.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct Health {
     /// Whether all checks passed, apart from the checks in `?exclude=`.

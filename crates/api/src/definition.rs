@@ -1,12 +1,12 @@
-//! Bodies of `/v1/machines`: definitions, and the errors of a refused definition.
+//! Bodies of `/v1/machines`: definitions, and their validation errors.
 
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
-/// The answer to `PUT /v1/machines/{machine}`: 201 for a new version, 200 if the cluster had the same definition before.
+/// The response to `PUT /v1/machines/{machine}`: 201 for a new version, 200 if the cluster had the same definition before.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct DefinitionApplied {
-    /// The name of the machine.
+    /// The machine name.
     pub machine: String,
     /// The version of the definition.
     pub version: u64,
@@ -16,9 +16,9 @@ pub struct DefinitionApplied {
     pub created: bool,
     /// The log index of the definition.
     pub index: u64,
-    /// The term of the log entry at `index`.
+    /// The term of the entry at `index`.
     pub term: u64,
-    /// Suspicious parts of the definition. They do not prevent its use.
+    /// Lints about the definition. They do not prevent its use.
     #[serde(default)]
     pub warnings: Vec<DefinitionError>,
 }
@@ -34,14 +34,14 @@ pub struct DefinitionError {
     pub path: String,
     /// The description of the error, in one line.
     pub message: String,
-    /// Advice on how to correct the definition.
+    /// How to fix the definition.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub hint: Option<String>,
     /// The message with the line of the source and a caret under the position, ready to print.
     pub rendered: String,
 }
 
-/// The answer to `GET /v1/machines`: one page.
+/// The response to `GET /v1/machines`: one page.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct MachineList {
     /// The machines of this page, sorted by name.
@@ -54,7 +54,7 @@ pub struct MachineList {
 /// One machine in a list.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct MachineSummary {
-    /// The name of the machine.
+    /// The machine name.
     pub machine: String,
     /// The newest version. New instances use it.
     pub version: u64,
@@ -71,10 +71,10 @@ pub struct MachineSummary {
     pub description: Option<String>,
 }
 
-/// The answer to `GET /v1/machines/{machine}`: one definition.
+/// The response to `GET /v1/machines/{machine}`: one definition.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct MachineDefinition {
-    /// The name of the machine.
+    /// The machine name.
     pub machine: String,
     /// The version of the definition.
     pub version: u64,

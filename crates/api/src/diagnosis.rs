@@ -12,7 +12,7 @@ use crate::webhooks::WebhookState;
 #[derive(Copy, Clone, PartialEq, Eq, PartialOrd, Ord, Debug, Serialize)]
 #[serde(rename_all = "snake_case")]
 pub enum FindingCode {
-    /// No node answers.
+    /// No node responds.
     NoAnswer,
     /// A node has an empty data directory, and waits for the other initial members.
     Bootstrapping,
@@ -26,29 +26,29 @@ pub enum FindingCode {
     DiskFull,
     /// Two nodes reach each other, but one rejects the other's identity or certificate.
     Rejected,
-    /// A node does not answer.
+    /// A node does not respond.
     NotReached,
     /// Two running nodes cannot reach each other, although other nodes reach them.
     PartialPartition,
     /// The certificate of a node or its CA has expired or expires soon.
     CertificateExpiry,
-    /// An endpoint does not answer the client, although no member is missing.
+    /// An endpoint does not respond to the client, although no member is missing.
     EndpointFailed,
-    /// A node has lost data on its disk, and must get the data again from other nodes.
+    /// A node has corrupt data, which its peers must repair.
     Damaged,
     /// A node is new or has lost data, and does not vote yet.
     Rejoining,
-    /// A node has not applied many committed entries yet.
+    /// A node is far behind in applying committed entries.
     Behind,
     /// The disk of a node is slow.
     SlowDisk,
     /// The clock of a node differs from those of the others.
     ClockOff,
-    /// A webhook gets no events.
+    /// A webhook is not receiving events.
     WebhookFailing,
     /// The cluster has two voters, so it survives the loss of neither.
     TwoVoters,
-    /// A node was removed from the cluster and still runs.
+    /// A node was removed from the cluster but is still running.
     Removed,
 }
 
@@ -69,7 +69,7 @@ pub struct Finding {
     pub node: Option<u64>,
     /// The problem in one sentence.
     pub what: String,
-    /// Advice on how to solve the problem.
+    /// What to do about it.
     pub action: String,
 }
 
@@ -106,7 +106,7 @@ pub fn findings(statuses: &[ClusterStatus]) -> Vec<Finding> {
     findings
 }
 
-/// The members that answered any node, by id. The membership is that of `best`, because a node that is cut off may have an outdated one.
+/// The members that responded to any node, by id. The membership is that of `best`, because a node that is cut off may have an outdated one.
 fn running_members<'a>(best: &'a ClusterStatus, views: &[&'a ClusterStatus]) -> BTreeMap<u64, &'a Member> {
     let elsewhere = views.iter().flat_map(|status| &status.members);
     let missed = elsewhere.filter(|member| best.failed.iter().any(|failed| failed.id == member.id));
@@ -127,7 +127,7 @@ fn different_clusters(statuses: &[ClusterStatus]) -> Option<Finding> {
             FindingCode::DifferentClusters,
             None,
             format!("the endpoints belong to {} different clusters: {}", groups.len(), groups.join("; ")),
-            "check the list of endpoints. If these nodes should be one cluster, stop the clients, decide which data to keep, and let the other nodes join with empty data directories",
+            "check the endpoints. If these nodes should form one cluster, stop the clients, decide which data to keep, and rejoin the other nodes with empty data directories",
         )
     })
 }
@@ -153,15 +153,13 @@ fn diverged(running: &BTreeMap<u64, &Member>, views: &[&ClusterStatus]) -> Vec<F
     }
     let states = checksums.iter().find(|(_, groups)| groups.len() > 1).map(|(index, groups)| {
         let groups: Vec<_> = groups.iter().map(|(value, ids)| format!("{value} on {}", nodes(ids))).collect();
-        format!(
-            "the nodes have diverged: after entry {index} the checksum of the state is {}",
-            groups.join(", but ")
-        )
+        format!("the nodes have diverged: the state checksum at index {index} is {}", groups.join(", but "))
     });
     let leaders = leaders.iter().find(|(_, ids)| ids.len() > 1);
-    let leaders = leaders
-        .map(|(term, ids)| format!("the nodes have diverged: {} lead in the same term {term}", nodes(ids)));
-    let action = "stop the clients and copy all data directories; then remove the nodes with the wrong state, and let them join again without their data";
+    let leaders = leaders.map(|(term, ids)| {
+        format!("the nodes have diverged: {} are leaders in the same term {term}", nodes(ids))
+    });
+    let action = "stop the clients and copy all data directories; then remove the nodes with the wrong state and rejoin them with empty data directories";
     states.into_iter().chain(leaders).map(|what| finding(FindingCode::Diverged, None, what, action)).collect()
 }
 
@@ -199,17 +197,17 @@ fn broken_links(
 }
 
 fn broken_link(from: u64, failed: &MemberFailed, both_ways: bool) -> Finding {
-    let (MemberFailed { id, reason, .. }, place) = (failed, place(failed));
+    let (MemberFailed { id, reason, .. }, at_address) = (failed, at_address(failed));
     if failed.rejected {
-        let what = format!("the connection from node {from} to node {id}{place} is rejected: {reason}");
+        let what = format!("the connection from node {from} to node {id}{at_address} is rejected: {reason}");
         return finding(FindingCode::Rejected, Some(*id), what, REJECTED_ACTION);
     }
-    let back = if both_ways { format!(", nor node {id} node {from}") } else { String::new() };
+    let back = if both_ways { format!(" or vice versa") } else { String::new() };
     finding(
         FindingCode::PartialPartition,
         Some(*id),
-        format!("node {from} cannot reach node {id}{place}{back}, although both run: {reason}"),
-        "repair the network or the firewall between these two nodes, or correct the address. A node that is cut off from the leader gets no entries",
+        format!("node {from} cannot reach node {id}{at_address}{back}, although both are running: {reason}"),
+        "check the address, the network and the firewall between these two nodes. A node that is cut off from the leader receives no entries",
     )
 }
 
@@ -217,22 +215,22 @@ fn failing_webhook(webhook: &FailingWebhook) -> Finding {
     let FailingWebhook { name, state, lag } = webhook;
     let (why, action) = match state {
         WebhookState::Active | WebhookState::Paused => (
-            "its deliveries fail",
-            "`quorate webhook list` shows the error. Repair the receiver; delivery resumes by itself",
+            "deliveries are failing",
+            "`quorate webhook list` shows the error. Fix the receiver, and delivery resumes automatically",
         ),
         WebhookState::Restored => (
-            "it was stopped by the restore of this cluster",
+            "it was stopped when the cluster was restored",
             "check which events the receiver has seen, then resume it with `quorate webhook set`",
         ),
         WebhookState::Compacted => (
-            "its next event is no longer kept",
+            "its next event has been compacted",
             "resynchronize the receiver, then give it a new position with `quorate webhook set --from`",
         ),
     };
     finding(
         FindingCode::WebhookFailing,
         None,
-        format!("the webhook {name} gets no events (lag {lag}): {why}"),
+        format!("webhook {name} is not receiving events (lag {lag}): {why}"),
         action,
     )
 }
@@ -254,13 +252,9 @@ fn expiring(member: &Member) -> impl Iterator<Item = Finding> {
         (
             "certificate",
             member.certificate_expires_in_s,
-            "renew it with `quorate cert node`; the node loads new files without a restart. With an expired certificate it cannot connect",
+            "renew it with `quorate cert node`; the node reloads it without a restart. A node with an expired certificate cannot connect",
         ),
-        (
-            "CA certificate",
-            member.ca_expires_in_s,
-            "replace the CA, as docs/cli.md describes under Certificates",
-        ),
+        ("CA certificate", member.ca_expires_in_s, "replace the CA; see Certificates in docs/cli.md"),
     ];
     all.into_iter().filter_map(|(which, left_s, action)| {
         let when = match left_s.filter(|left_s| *left_s < CERTIFICATE_WARNING_S)? {
@@ -280,7 +274,7 @@ fn nodes(ids: &BTreeSet<u64>) -> String {
     format!("{} {list}", if ids.len() == 1 { "node" } else { "nodes" })
 }
 
-fn place(failed: &MemberFailed) -> String {
+fn at_address(failed: &MemberFailed) -> String {
     failed.peer.as_ref().map(|peer| format!(" at {peer}")).unwrap_or_default()
 }
 
@@ -295,21 +289,19 @@ pub fn of_member(member: &Member) -> Vec<Finding> {
             *divergences > 0,
             FindingCode::Diverged,
             format!("the state of node {id} differed from that of another node {divergences} times"),
-            "read its log, which names the entry and the nodes; then remove the node with the wrong state, and let it join again without its data",
+            "check its log for the entry and the nodes involved; then remove the node with the wrong state and rejoin it with an empty data directory",
         ),
         (
             member.disk_full,
             FindingCode::DiskFull,
-            format!(
-                "the disk of node {id} is full: it takes no writes and does not lead until there is room"
-            ),
-            "free some space on this disk; the node continues without a restart",
+            format!("the disk of node {id} is full: it cannot accept writes or become leader"),
+            "free some space on this disk; the node resumes without a restart",
         ),
         (
             *damaged_entries > 0,
             FindingCode::Damaged,
             format!(
-                "the disk of node {id} has lost {damaged_entries} entries: it does not lead until other nodes have sent them"
+                "node {id} has {damaged_entries} corrupt log entries: it cannot become leader until its peers have repaired them"
             ),
             "keep the other nodes running until the repair is done, and check the disk",
         ),
@@ -317,7 +309,7 @@ pub fn of_member(member: &Member) -> Vec<Finding> {
             member.state_lost,
             FindingCode::Damaged,
             format!(
-                "the disk of node {id} has lost its snapshot: it does not lead until another node has sent one"
+                "the snapshot of node {id} is corrupt: it cannot become leader until a peer has sent it one"
             ),
             "keep the other nodes running until the repair is done, and check the disk",
         ),
@@ -327,27 +319,25 @@ pub fn of_member(member: &Member) -> Vec<Finding> {
             format!(
                 "node {id} is new or has lost data: it neither votes nor counts until the other voters have committed a new entry without it"
             ),
-            "keep the other nodes running; it rejoins by itself",
+            "keep the other nodes running; it rejoins automatically",
         ),
         (
             *lag >= MIN_LAG_LEN,
             FindingCode::Behind,
-            format!("node {id} has not applied {lag} committed entries yet"),
-            "wait until it has caught up. If the number does not fall, check its disk and its network",
+            format!("node {id} is {lag} committed entries behind"),
+            "wait for it to catch up. If the lag does not shrink, check its disk and network",
         ),
         (
             slow_us.is_some(),
             FindingCode::SlowDisk,
-            format!(
-                "the disk of node {id}{whose} is slow: in the last minutes 99% of its fsyncs took up to {slow_ms} ms"
-            ),
+            format!("the disk of node {id}{whose} is slow: its p99 fsync latency is {slow_ms} ms"),
             "stop other programs that write to this disk, or move the data directory to a faster one",
         ),
         (
             member.removed,
             FindingCode::Removed,
-            format!("node {id} was removed from the cluster, but still runs"),
-            "stop it, and delete its data",
+            format!("node {id} was removed from the cluster, but is still running"),
+            "stop it and delete its data directory",
         ),
     ];
     let found = all.into_iter().filter(|(holds, ..)| *holds);
@@ -365,9 +355,9 @@ fn finding(code: FindingCode, node: Option<u64>, what: String, action: &str) -> 
 /// What a node without a cluster is waiting for.
 fn bootstrapping(member: &Member) -> Option<Finding> {
     member.bootstrapping.then(|| {
-        let peers = member.unreachable.iter().map(|peer| format!("; node {}{}: {}", peer.id, place(peer), peer.reason));
+        let peers = member.unreachable.iter().map(|peer| format!("; node {}{}: {}", peer.id, at_address(peer), peer.reason));
         let what = format!(
-            "node {} has an empty data directory, and waits until an initial member names its cluster or all are up and empty{}",
+            "node {} has an empty data directory, and is waiting either for an initial member that belongs to a cluster, or for all of them to be up and empty{}",
             member.id,
             peers.collect::<String>()
         );
@@ -376,7 +366,7 @@ fn bootstrapping(member: &Member) -> Option<Finding> {
     })
 }
 
-/// The finding if no node that answered belongs to a cluster.
+/// The finding if no responding node belongs to a cluster.
 fn no_cluster(statuses: &[ClusterStatus]) -> Finding {
     let members = statuses.iter().flat_map(|status| &status.members);
     let first = members.filter_map(bootstrapping).min_by_key(|finding| finding.node);
@@ -400,10 +390,10 @@ fn too_few_with_data(status: &ClusterStatus) -> Option<Finding> {
     let needed = if voters == 2 { 1 } else { voters / 2 + 1 };
     (!lost.is_empty() && sound < needed).then(|| {
         let what = format!(
-            "there is no quorum: {} lost data, and only {sound} of {voters} voters can be reached that have theirs: writes and reads wait until there are {needed}",
+            "there is no quorum: {} lost data, and only {sound} of {voters} voters are reachable and have theirs: reads and writes need {needed}",
             nodes(&lost)
         );
-        let action = "start any node that is down, or start the empty nodes on their old data directories. If a majority of the disks is lost forever, docs/lost-quorum.md says what to do";
+        let action = "start any node that is down, or start the empty nodes on their old data directories. If a majority of the disks is permanently lost, see docs/lost-quorum.md";
         finding(FindingCode::NoLeader, None, what, action)
     })
 }
@@ -416,43 +406,44 @@ fn no_leader(status: &ClusterStatus) -> Option<Finding> {
     if status.leader.is_some() && lost.is_none() {
         return None;
     }
-    let answer = status.members.iter().filter(|member| member.voter).count() as u64;
+    let reachable = status.members.iter().filter(|member| member.voter).count() as u64;
     let voters = status.voters.unwrap_or((status.members.len() + status.failed.len()) as u64);
     let needed = voters / 2 + 1;
-    let why = lost
-        .map_or("there is no leader".to_owned(), |lost| format!("the leader, node {lost}, does not answer"));
-    let (what, action) = if answer < needed {
+    let why = lost.map_or("there is no leader".to_owned(), |lost| {
+        format!("the leader, node {lost}, is not responding")
+    });
+    let (what, action) = if reachable < needed {
         (
             format!(
-                "{why}, and only {answer} of {voters} voters can be reached: writes and reads wait until there are {needed}"
+                "{why}, and only {reachable} of {voters} voters are reachable: reads and writes need {needed}"
             ),
-            "start the nodes that do not answer, or repair their network. If they are lost forever, docs/lost-quorum.md says what to do",
+            "start the unreachable nodes, or check their network. If they are permanently lost, see docs/lost-quorum.md",
         )
     } else {
         (
             format!(
-                "{why}, but {answer} of {voters} voters can be reached: writes and reads wait until they have elected a leader"
+                "{why}, but {reachable} of {voters} voters are reachable: reads and writes wait for the election"
             ),
-            "wait: an election takes about two seconds. If it takes longer, start the nodes that do not answer, also one that you have just removed: a change of the members can need it",
+            "wait: an election takes about two seconds. If it takes longer, start the unreachable nodes, including any that you have just removed: the membership change may still need it",
         )
     };
     Some(finding(FindingCode::NoLeader, None, what, action))
 }
 
-/// Builds the finding for a member that other nodes cannot reach. `runs` is true if the member still answers the client.
+/// Builds the finding for a member that other nodes cannot reach. `runs` is true if the member still responds to the client.
 fn not_reached(failed: &MemberFailed, runs: bool) -> Finding {
-    let (MemberFailed { id, reason, .. }, place) = (failed, place(failed));
+    let (MemberFailed { id, reason, .. }, at_address) = (failed, at_address(failed));
     if failed.rejected {
-        let what = format!("the connection to node {id}{place} is rejected: {reason}");
+        let what = format!("the connection to node {id}{at_address} is rejected: {reason}");
         return finding(FindingCode::Rejected, Some(*id), what, REJECTED_ACTION);
     }
     let (what, action) = if runs {
         (
-            format!("node {id} runs, but the other nodes do not reach it{place}: {reason}"),
-            "open this address for the other nodes, or correct `advertise.peer` of this node",
+            format!("node {id} is running, but the other nodes cannot reach it{at_address}: {reason}"),
+            "make this address reachable from the other nodes, or correct this node's `advertise.peer`",
         )
     } else {
-        (format!("node {id}{place} did not answer: {reason}"), "start this node, or repair its network")
+        (format!("node {id}{at_address} did not respond: {reason}"), "start this node, or check its network")
     };
     finding(FindingCode::NotReached, Some(*id), what, action)
 }
@@ -469,18 +460,18 @@ fn clocks_off(status: &ClusterStatus) -> Vec<Finding> {
     off.filter(|(by_ms, _)| by_ms.unsigned_abs() >= MIN_CLOCK_SKEW_MS)
         .map(|(by_ms, id)| {
             let (by_ms, way) = (by_ms.unsigned_abs(), if by_ms > 0 { "ahead of" } else { "behind" });
-            let what = format!("the clock of node {id} is {by_ms} ms {way} those of the other nodes");
+            let what = format!("the clock of node {id} is {by_ms} ms {way} the other nodes");
             finding(
                 FindingCode::ClockOff,
                 Some(id),
                 what,
-                "check the time synchronisation of this machine (NTP, chrony)",
+                "check time synchronization on this host (NTP, chrony)",
             )
         })
         .collect()
 }
 
-const REJECTED_ACTION: &str = "the network works. Read the logs of both nodes, and compare their certificates, cluster settings and data directories";
+const REJECTED_ACTION: &str = "the network is fine. Check the logs of both nodes, and compare their certificates, cluster settings and data directories";
 
 /// A certificate is reported if it expires within this many seconds: 14 days, as in `deploy/alerts.yml`.
 pub const CERTIFICATE_WARNING_S: i64 = 14 * 86_400;

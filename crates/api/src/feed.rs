@@ -1,4 +1,4 @@
-//! The feed: every creation, transition, deletion and definition, in the order of the log (`GET /v1/watch`).
+//! The change feed: every creation, transition, deletion and definition, in the order of the log (`GET /v1/watch`).
 
 use std::fmt;
 use std::str::FromStr;
@@ -15,9 +15,9 @@ use crate::history::HistoryRecord;
 pub struct Event<D = Map<String, Value>> {
     /// The position of the event. A reader that sends it as `from` gets the events after it.
     pub position: Position,
-    /// The name of the machine.
+    /// The machine name.
     pub machine: String,
-    /// The id of the instance. Absent if the event is about the machine itself.
+    /// The instance id. Absent if the event is about the machine itself.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub id: Option<String>,
     /// The change that this event reports. It has the same format as a record in the history of an instance.

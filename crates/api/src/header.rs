@@ -19,17 +19,17 @@ pub const QUORATE_ACTOR: &str = "quorate-actor";
 /// The Ed25519 signature of the body in hex; see [`SignedText`](crate::signed::SignedText).
 pub const QUORATE_SIGNATURE: &str = "quorate-signature";
 
-/// On the answer to a stale read: the last applied entry, as `term:index`.
+/// On the response to a stale read: the last applied entry, as `term:index`.
 pub const QUORATE_APPLIED: &str = "quorate-applied";
 
-/// On the answer to a stale read: the timestamp of the last applied entry, in milliseconds since 1970.
+/// On the response to a stale read: the timestamp of the last applied entry, in milliseconds since the Unix epoch.
 pub const QUORATE_APPLIED_MS: &str = "quorate-applied-ms";
 
 /// Response header of a stale read: the milliseconds since the node last heard from the leader.
 /// The leader itself reports the time since it last heard from a quorum. Absent if the node knows no leader.
 pub const QUORATE_CONTACT_MS: &str = "quorate-contact-ms";
 
-/// On the answer to a write: `true` if the answering node is the leader, so that the client can send its next request there.
+/// On the response to a write: `true` if the responding node is the leader, so that the client can send its next request there.
 pub const QUORATE_IS_LEADER: &str = "quorate-is-leader";
 
 /// The W3C header that links a request to a distributed trace.
@@ -47,10 +47,12 @@ pub const MAX_KEY_BYTES: usize = 64;
 /// The reason why the key is invalid.
 pub fn check_key(key: &str) -> Result<(), String> {
     if key.is_empty() || key.len() > MAX_KEY_BYTES {
-        return Err(format!("it has {} bytes, and 1 to {MAX_KEY_BYTES} are allowed", key.len()));
+        return Err(format!("must have 1 to {MAX_KEY_BYTES} bytes, but has {}", key.len()));
     }
     match key.chars().find(|c| !c.is_ascii_graphic()) {
-        Some(other) => Err(format!("it contains {other:?}; use ASCII letters, digits and punctuation")),
+        Some(other) => {
+            Err(format!("may contain only ASCII letters, digits and punctuation, but contains {other:?}"))
+        }
         None => Ok(()),
     }
 }
@@ -101,15 +103,14 @@ impl FromStr for SessionRequest {
             .next()
             .and_then(parse_number)
             .filter(|sequence| *sequence > 0)
-            .ok_or(HeaderError("the sequence after the session is not a number from 1"))?;
+            .ok_or(HeaderError("the sequence number must be a positive integer"))?;
         let acknowledged = match parts.next() {
             None => 0,
-            Some(part) => {
-                parse_number(part).ok_or(HeaderError("the acknowledged sequence is not a number"))?
-            }
+            Some(part) => parse_number(part)
+                .ok_or(HeaderError("the acknowledged sequence number must be an integer"))?,
         };
         if acknowledged >= sequence {
-            return Err(HeaderError("the acknowledged sequence must be below the request's own"));
+            return Err(HeaderError("the acknowledged sequence number must be lower than the request's"));
         }
         Ok(SessionRequest { session, sequence, acknowledged })
     }
@@ -120,12 +121,12 @@ pub fn format_session(session: u128) -> String {
     format!("{session:032x}")
 }
 
-/// Reads a session id.
+/// Parses a session id.
 ///
 /// # Errors
 /// If `text` is not 32 hex digits.
 pub fn parse_session(text: &str) -> Result<u128, HeaderError> {
-    const WANTED: HeaderError = HeaderError("a session is written as 32 hex digits");
+    const WANTED: HeaderError = HeaderError("a session id must be 32 hex digits");
     if text.len() != 32 || !text.bytes().all(|byte| byte.is_ascii_hexdigit()) {
         return Err(WANTED);
     }

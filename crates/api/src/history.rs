@@ -12,9 +12,9 @@ use crate::signed::Proof;
 /// there would delay the commands that wait to be applied.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct HistoryPage<D = Map<String, Value>> {
-    /// The name of the machine.
+    /// The machine name.
     pub machine: String,
-    /// The id of the instance.
+    /// The instance id.
     pub id: String,
     /// The records of this page, sorted by revision. Within one revision, the transition comes first, then the rejections.
     pub records: Vec<HistoryRecord<D>>,
@@ -31,18 +31,18 @@ pub struct HistoryPage<D = Map<String, Value>> {
 /// One record in the history of an instance, for example a transition or a rejected proposal.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct HistoryRecord<D = Map<String, Value>> {
-    /// The kind of this history record, with its details: for example the creation of the instance, a transition, or a rejected proposal.
+    /// What happened.
     #[serde(flatten)]
     pub what: HistoryKind,
-    /// The revision of the instance after the recorded change or rejection.
+    /// The instance's revision after the recorded change or rejection.
     pub revision: u64,
-    /// The version of the machine definition that was used.
+    /// The definition version that was used.
     pub version: u64,
     /// The index of the Raft log entry that produced this history record.
     pub index: u64,
-    /// The term of the log entry at `index`.
+    /// The term of the entry at `index`.
     pub term: u64,
-    /// The timestamp of the entry, in milliseconds since 1970.
+    /// The timestamp of the entry, in milliseconds since the Unix epoch.
     pub time_ms: u64,
     /// The caller, if the request named one.
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -76,14 +76,14 @@ pub enum HistoryKind {
         /// The state after the transition.
         to: String,
     },
-    /// A transition after the timeout of a state.
+    /// A state timed out.
     TimedOut {
         /// The state before the transition.
         from: String,
         /// The state after the transition.
         to: String,
     },
-    /// An operator has forced the instance into a state. The `data` of the record contains the reason.
+    /// An operator forced the instance into a state. The `data` of the record contains the reason.
     Forced {
         /// The state before the transition.
         from: String,
@@ -92,13 +92,13 @@ pub enum HistoryKind {
     },
     /// A migration from an older version of the machine.
     Migrated {
-        /// The state of the instance in the new version.
+        /// The instance's state in the new version.
         to: String,
     },
     /// An instance was deleted. If the feed event has no instance id, a whole machine was deleted.
     /// This kind occurs only in the feed, because a history is deleted with its instance.
     Deleted {
-        /// The state of the instance before the deletion.
+        /// The instance's state before the deletion.
         #[serde(default, skip_serializing_if = "String::is_empty")]
         from: String,
     },
@@ -112,7 +112,7 @@ pub enum HistoryKind {
         /// The proposed target state.
         #[serde(default, skip_serializing_if = "Option::is_none")]
         to: Option<String>,
-        /// The state of the instance when the proposal was rejected.
+        /// The instance's state when the proposal was rejected.
         state: String,
         /// The reason for the rejection.
         code: RejectionCode,
@@ -133,7 +133,7 @@ impl<D> HistoryPage<D> {
 }
 
 impl<D> HistoryRecord<D> {
-    /// Converts the `data` field of this history record with `convert`.
+    /// Converts `data` with `convert`.
     ///
     /// # Errors
     /// If `convert` fails.

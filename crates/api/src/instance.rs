@@ -20,15 +20,15 @@ pub struct CreateInstance {
 /// An instance of a machine, with its current state and context.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct Instance {
-    /// The name of the machine.
+    /// The machine name.
     pub machine: String,
-    /// The id of the instance.
+    /// The instance id.
     pub id: String,
-    /// The version of the definition that the instance follows.
+    /// The definition version that the instance uses.
     pub version: u64,
-    /// The current state of the instance.
+    /// The instance's current state.
     pub state: String,
-    /// The revision of the instance. It starts at 1, and each transition increases it by 1.
+    /// The instance's revision. It starts at 1, and each transition increases it by 1.
     pub revision: u64,
     /// The events that have a transition from the current state, sorted by name. Ignored events are not listed.
     pub allowed: Vec<String>,
@@ -37,15 +37,15 @@ pub struct Instance {
     pub is_final: bool,
     /// The data of the instance, as its definition declares it.
     pub context: Map<String, Value>,
-    /// The time at which the timeout of the state ends, in milliseconds since 1970; absent without a timeout.
+    /// The time at which the timeout of the state ends, in milliseconds since the Unix epoch; absent without a timeout.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub deadline_ms: Option<u64>,
-    /// The timestamp of the creation, in milliseconds since 1970.
+    /// The creation time, in milliseconds since the Unix epoch.
     pub created_ms: u64,
-    /// The time at which the instance entered its state, in milliseconds since 1970; 0 in answers of servers that do not know it.
+    /// The time at which the instance entered its state, in milliseconds since the Unix epoch, or 0 if unknown.
     #[serde(default)]
     pub since_ms: u64,
-    /// The timestamp of the last transition, in milliseconds since 1970.
+    /// The time of the last transition, in milliseconds since the Unix epoch.
     pub changed_ms: u64,
     /// The log index of the last transition.
     pub index: u64,
@@ -54,25 +54,25 @@ pub struct Instance {
 /// One instance in a list.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct InstanceSummary {
-    /// The id of the instance.
+    /// The instance id.
     pub id: String,
-    /// The version of the definition that the instance follows.
+    /// The definition version that the instance uses.
     pub version: u64,
-    /// The current state of the instance.
+    /// The instance's current state.
     pub state: String,
-    /// The revision of the instance: 1 at the creation, one more for each transition.
+    /// The instance's revision: 1 at the creation, one more for each transition.
     pub revision: u64,
-    /// The time at which the instance entered its state, in milliseconds since 1970; 0 in answers of servers that do not know it.
+    /// The time at which the instance entered its state, in milliseconds since the Unix epoch, or 0 if unknown.
     #[serde(default)]
     pub since_ms: u64,
-    /// The timestamp of the last transition, in milliseconds since 1970.
+    /// The time of the last transition, in milliseconds since the Unix epoch.
     pub changed_ms: u64,
 }
 
-/// The answer to `GET /v1/machines/{machine}/instances`: one page of instances, by default sorted by id.
+/// The response to `GET /v1/machines/{machine}/instances`: one page of instances, by default sorted by id.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct ListPage {
-    /// The name of the machine.
+    /// The machine name.
     pub machine: String,
     /// The instances of this page. The server scans only a limited number of instances for each page.
     /// So if few instances match the filter, a page may be short or empty even though more pages follow.
@@ -82,10 +82,10 @@ pub struct ListPage {
     pub cursor: Option<String>,
 }
 
-/// The answer to `GET /v1/machines/{machine}/count`.
+/// The response to `GET /v1/machines/{machine}/count`.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct Count {
-    /// The name of the machine.
+    /// The machine name.
     pub machine: String,
     /// The newest version of the machine.
     pub version: u64,

@@ -1,13 +1,21 @@
-//! quorate-api: the JSON types of the HTTP interface. The registry of declared machines replies with these types, the server writes them, the
-//! client reads them and the command line prints them.
+//! The JSON types of Quorate's HTTP API, shared by the server, the Rust client and the CLI.
 //!
-//! *Knows nothing of* HTTP libraries, sockets, the cluster behind the interface, or how a definition is evaluated.
+//! Start with [`outcome`] (responses to proposals) and [`problem`] (error responses). The other modules hold the bodies of one resource each.
+//! [`diagnosis`] turns cluster statuses into the findings of `quorate doctor`. This crate does no I/O and depends on no HTTP library.
 //!
-//! Reading order: [`outcome`] (the answers to proposals), [`problem`] (error answers), [`meaning`] (status and exit
-//! codes), then the bodies of the individual routes. [`diagnosis`] judges the status of a cluster, for all programs that show it.
+//! Requests reject unknown fields, because a typo in `expect` would otherwise silently drop a precondition. Responses ignore unknown fields, so that an
+//! older client can talk to a newer server.
 //!
-//! Requests with unknown fields are refused. Otherwise a typo in `expect` would silently remove the precondition of a proposal.
-//! Answers may have unknown fields, so that an older client can read the answers of a newer server.
+//! ```
+//! use quorate_api::problem::{Problem, ProblemCode, WasApplied};
+//!
+//! let body = r#"{"code":"timed_out","detail":"no quorum","hint":"retry","applied":"unknown"}"#;
+//! let problem: Problem = serde_json::from_str(body)?;
+//! assert_eq!(problem.code, ProblemCode::TimedOut);
+//! // Only a retry with the same idempotency key is safe.
+//! assert_eq!(problem.applied, WasApplied::Unknown);
+//! # Ok::<(), serde_json::Error>(())
+//! ```
 
 pub mod access;
 pub mod batch;

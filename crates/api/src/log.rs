@@ -10,11 +10,11 @@ pub struct LogLevel {
     pub level: String,
 }
 
-/// The answer to `PUT /v1/log-level`.
+/// The response to `PUT /v1/log-level`.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct LogLevelSet {
     /// The new log level.
     pub level: String,
-    /// The logging verbosity before this `PUT /v1/log-level` request.
+    /// The previous log level.
     pub before: String,
 }

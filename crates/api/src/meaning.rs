@@ -1,16 +1,16 @@
-//! HTTP status codes and exit codes. A [`Meaning`] pairs the status that the server sends with the exit code of the command line. For the mappings,
+//! HTTP status codes and exit codes. A [`Meaning`] pairs the status that the server sends with the CLI exit code. For the mappings,
 //! see [`RejectionCode::meaning`](crate::outcome::RejectionCode::meaning) and [`ProblemCode::meaning`](crate::problem::ProblemCode::meaning).
 
-/// The status and the exit code of an answer.
+/// The status and the exit code of a response.
 #[derive(Copy, Clone, PartialEq, Eq, Debug)]
 pub struct Meaning {
     /// The HTTP status.
     pub status: u16,
-    /// The exit code of the command line.
+    /// The CLI exit code.
     pub exit: Exit,
 }
 
-/// The exit codes of the command line. Scripts depend on the numbers.
+/// The CLI exit codes. Scripts depend on the numbers.
 #[derive(Copy, Clone, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub enum Exit {
     /// The command succeeded.
@@ -29,7 +29,7 @@ pub enum Exit {
     Unavailable = 6,
     /// The command may have been applied: retry only with the same request id.
     Unknown = 7,
-    /// The command was applied, but its answer is missing: do not send it again.
+    /// The command was applied, but its response is missing: do not send it again.
     Applied = 8,
 }
 

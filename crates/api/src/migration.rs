@@ -4,11 +4,11 @@ use serde::{Deserialize, Serialize};
 
 use crate::outcome::Rejection;
 
-/// The answer to `GET /v1/machines/{machine}/migration`, a dry run. It shows which state the instances would have after a migration to the machine's
+/// The response to `GET /v1/machines/{machine}/migration`, a dry run. It shows which state the instances would have after a migration to the machine's
 /// newest version.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct MigrationPlan {
-    /// The name of the machine.
+    /// The machine name.
     pub machine: String,
     /// The newest version of the machine.
     pub version: u64,
@@ -19,12 +19,11 @@ pub struct MigrationPlan {
 /// One row of a migration plan. It counts the instances that have the same old version and the same state.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct MigrationRow {
-    /// The version of the machine's definition that the instances use before the migration.
+    /// The definition version before the migration.
     pub version: u64,
-    /// The state that the instances in this row of the migration plan have before the migration.
+    /// The state before the migration.
     pub state: String,
-    /// The state that the migration to the newest version would give to the instances in this row. Absent if the machine's definitions allow no
-    /// migration from the old version and state.
+    /// The state after the migration. Absent if no migration is defined for this version and state.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub to: Option<String>,
     /// The number of instances.
@@ -35,7 +34,7 @@ pub struct MigrationRow {
     pub error: Option<String>,
 }
 
-/// The answer to `POST /v1/machines/{machine}/migration`, which migrates a limited number of instances to the machine's newest version.
+/// The response to `POST /v1/machines/{machine}/migration`, which migrates a limited number of instances to the machine's newest version.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct MigrationBatch {
     /// The newest version of the machine.
@@ -52,16 +51,16 @@ pub struct MigrationBatch {
     pub cursor: Option<String>,
     /// The log index of the migration command.
     pub index: u64,
-    /// The term of the log entry at `index`.
+    /// The term of the entry at `index`.
     pub term: u64,
 }
 
 /// An instance that could not be migrated.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct MigrationFailure {
-    /// The id of the instance.
+    /// The instance id.
     pub id: String,
-    /// The reason why the migration of the instance failed.
+    /// Why the migration failed.
     #[serde(flatten)]
     pub rejection: Rejection,
 }

@@ -1,4 +1,4 @@
-//! The answers to proposals and creations. A rejection is an answer and not an error: every node decides it in the same way when it applies the
+//! The responses to proposals and creations. A rejection is a response and not an error: every node decides it in the same way when it applies the
 //! entry.
 //!
 //! The registry of declared machines (crate `machine`), the server, the client and the command line all use these types.
@@ -8,7 +8,7 @@ use serde::{Deserialize, Serialize};
 use crate::meaning::{Exit, Meaning, of};
 use crate::problem::WasApplied;
 
-/// The answer to a proposal: the outcome and, with `?explain=true`, a trace of the proposal through the cluster.
+/// The response to a proposal: the outcome and, with `?explain=true`, a trace of the proposal through the cluster.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 #[serde(try_from = "AnswerFields")]
 pub struct Answer {
@@ -20,8 +20,8 @@ pub struct Answer {
     pub explain: Option<Vec<ExplainStep>>,
 }
 
-/// A deserialization helper with the fields of all kinds of answers, so that a client parses an answer in one pass.
-/// Serde's derived code for a tagged enum would first buffer the whole answer.
+/// A deserialization helper with the fields of all kinds of responses, so that a client parses a response in one pass.
+/// Serde's derived code for a tagged enum would first buffer the whole response.
 #[derive(Deserialize)]
 pub(crate) struct AnswerFields {
     pub(crate) line: Option<u64>,
@@ -54,7 +54,7 @@ pub(crate) enum OutcomeKind {
 }
 
 impl AnswerFields {
-    /// The error message for an answer that lacks a required field.
+    /// The error message for a response that lacks a required field.
     pub(crate) const INCOMPLETE: &str = "the answer lacks a field that its outcome needs";
 
     pub(crate) fn outcome(self) -> Option<Outcome> {
@@ -133,7 +133,7 @@ pub struct Committed {
     pub to: String,
     /// The instance's revision after the transition: one more than before.
     pub revision: u64,
-    /// The version of the machine definition that was used.
+    /// The definition version that was used.
     pub version: u64,
     /// The log index of the proposal.
     pub index: u64,
@@ -146,15 +146,15 @@ pub struct Committed {
 pub struct Ignored {
     /// The name of the ignored event.
     pub event: String,
-    /// The state of the instance, unchanged.
+    /// The instance's state, unchanged.
     pub state: String,
-    /// The revision of the instance, unchanged.
+    /// The instance's revision, unchanged.
     pub revision: u64,
-    /// The version of the machine definition that was used.
+    /// The definition version that was used.
     pub version: u64,
     /// The log index of the proposal.
     pub index: u64,
-    /// The term of the log entry at `index`.
+    /// The term of the entry at `index`.
     pub term: u64,
 }
 
@@ -174,13 +174,13 @@ pub struct Rejection {
     /// The instance's revision, unchanged.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub revision: Option<u64>,
-    /// The version of the machine definition that was used.
+    /// The definition version that was used.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub version: Option<u64>,
     /// The log index of the command.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub index: Option<u64>,
-    /// The term of the log entry at `index`.
+    /// The term of the entry at `index`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub term: Option<u64>,
 }
@@ -193,7 +193,7 @@ impl Rejection {
     }
 }
 
-/// The reason for a rejection, as a closed list. A client reads a code of a newer server as `Other`.
+/// The reason for a rejection, as a closed list. Codes added by a newer server deserialize as `Other`.
 ///
 /// **To add a code**, append a variant here and a row to [`RejectionCode::TABLE`]: the log and the snapshots store codes by number.
 #[derive(Copy, Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Debug, Serialize, Deserialize)]
@@ -203,7 +203,7 @@ pub enum RejectionCode {
     MachineNotFound,
     /// The machine has no instance with this id.
     InstanceNotFound,
-    /// An instance with this id exists already.
+    /// An instance with this id already exists.
     AlreadyExists,
     /// No state of the machine handles this event.
     UnknownEvent,
@@ -311,11 +311,11 @@ impl Outcome {
 /// A new instance.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct Created {
-    /// The name of the machine.
+    /// The machine name.
     pub machine: String,
     /// The id of the instance: from the request, or chosen by the server.
     pub id: String,
-    /// The version of the definition that the instance follows: the newest one.
+    /// The definition version that the instance uses: the newest one.
     pub version: u64,
     /// The state of the new instance: the initial state of its definition.
     pub state: String,
@@ -323,7 +323,7 @@ pub struct Created {
     pub revision: u64,
     /// The index of the log entry that created the instance.
     pub index: u64,
-    /// The term of the log entry at `index`.
+    /// The term of the entry at `index`.
     pub term: u64,
 }
 

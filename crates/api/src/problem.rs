@@ -1,4 +1,4 @@
-//! The body of every error answer (`application/problem+json`, RFC 9457): the error, its reason, advice, and whether the request may have been
+//! The body of every error response (`application/problem+json`, RFC 9457): the error, its reason, advice, and whether the request may have been
 //! applied.
 
 use serde::{Deserialize, Serialize};
@@ -10,14 +10,14 @@ use crate::meaning::{Exit, Meaning, of};
 /// The media type of a [`Problem`] (RFC 9457, section 3).
 pub const MEDIA_TYPE: &str = "application/problem+json";
 
-/// An error answer. It never holds a path of the server, a secret or a panic message.
+/// An error response. It never holds a path of the server, a secret or a panic message.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct Problem {
     /// The machine-readable error code.
     pub code: ProblemCode,
     /// A human-readable description of the error and its reason.
     pub detail: String,
-    /// Advice on what the caller can do next.
+    /// What the caller can do next.
     pub hint: String,
     /// Set if `hint` refers to an HTTP route or parameter, so that other interfaces can give the
     /// equivalent advice without parsing the text.
@@ -44,7 +44,7 @@ pub enum WasApplied {
     No,
     /// The request may have been applied, or may still be: retry only with the same `Idempotency-Key` or `Quorate-Request`.
     Unknown,
-    /// The request was applied; only its answer is missing.
+    /// The request was applied; only its response is missing.
     Yes,
 }
 
@@ -57,7 +57,7 @@ pub struct Place {
     pub column: u64,
 }
 
-/// The kinds of problems. A client reads a code of a newer server as `Other`.
+/// The error codes. Codes added by a newer server deserialize as `Other`.
 #[derive(Copy, Clone, PartialEq, Eq, PartialOrd, Ord, Debug, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum ProblemCode {
@@ -91,7 +91,7 @@ pub enum ProblemCode {
     TooLarge,
     /// The host name in the request is not one of the names that this server accepts.
     UnknownHost,
-    /// The route does not read bodies of this media type.
+    /// The route does not accept this media type.
     UnsupportedMediaType,
     /// The machine definition is invalid. The error response lists up to 100 errors of the definition.
     InvalidDefinition,
@@ -99,17 +99,17 @@ pub enum ProblemCode {
     Overloaded,
     /// The disk of this node is full: another node may accept the request.
     DiskFull,
-    /// The node was removed from the cluster: ask another node.
+    /// The node was removed from the cluster: try another node.
     Removed,
     /// This version of Quorate does not support the requested feature.
     NotSupported,
-    /// The node knows no leader, or does not reach it.
+    /// The node knows of no leader, or cannot reach it.
     NoLeader,
     /// The node is stopping or has stopped.
     Stopping,
     /// The node is not ready to serve the request. If a health probe returns this error, `Problem::checks` lists the failed health checks.
     NotReady,
-    /// There was no answer in time: the outcome is unknown.
+    /// The request timed out: the outcome is unknown.
     TimedOut,
     /// A retry came too late: the cluster no longer keeps replies for its request id. The retry is not applied, but an earlier attempt may have been.
     RequestIdExpired,
@@ -122,7 +122,7 @@ pub enum ProblemCode {
     Other,
 }
 
-/// The machine-readable form of a hint. A client reads a code of a newer server as `Other`.
+/// The machine-readable form of a hint. Codes added by a newer server deserialize as `Other`.
 #[derive(Copy, Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum HintCode {
@@ -181,7 +181,7 @@ impl ProblemCode {
 }
 
 impl Problem {
-    /// Builds the error answer for a request that was not applied.
+    /// Builds the error response for a request that was not applied.
     pub fn new(code: ProblemCode, detail: impl Into<String>, hint: impl Into<String>) -> Problem {
         Problem {
             code,

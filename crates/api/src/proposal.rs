@@ -17,7 +17,7 @@ pub struct Propose {
     /// operator's reason, which the history keeps.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub force: Option<String>,
-    /// Data of the caller, kept in the history.
+    /// The event data. It is recorded in the history.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub data: Option<Map<String, Value>>,
     /// The state or revision that the instance must have before the transition. Otherwise the proposal is rejected as `conflict`.

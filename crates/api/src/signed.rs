@@ -16,19 +16,19 @@ pub const PURPOSE: &str = "quorate proposal 1";
 pub struct SignedText {
     /// Marks the signed text as a proposal. The value must equal [`PURPOSE`].
     pub purpose: String,
-    /// The cluster id, from the answer to `PUT /v1/principals/{name}/key`.
+    /// The cluster id, from the response to `PUT /v1/principals/{name}/key`.
     pub cluster: String,
     /// The name of the principal (a user or program) that signs the proposal.
     pub by: String,
-    /// The name of the machine.
+    /// The machine name.
     pub machine: String,
-    /// The id of the instance.
+    /// The instance id.
     pub id: String,
     /// The proposal that the principal signs.
     pub proposal: Propose,
     /// The idempotency key.
     pub key: String,
-    /// The cluster does not apply the proposal after this time, in milliseconds since 1970.
+    /// The cluster does not apply the proposal after this time, in milliseconds since the Unix epoch.
     pub until_ms: u64,
 }
 
@@ -51,27 +51,16 @@ pub struct AddKey {
     pub public_key: String,
 }
 
-/// Bytes as hex digits.
+/// Formats bytes as lower-case hex digits.
 pub fn to_hex(bytes: &[u8]) -> String {
-    bytes.iter().map(|byte| format!("{byte:02x}")).collect()
+    hex::encode(bytes)
 }
 
-/// Reads `N` bytes from lower-case hex digits. `None` for any other text.
+/// Parses exactly `N` bytes of lower-case hex digits, so that a key or a signature has only one spelling.
 pub fn from_hex<const N: usize>(text: &str) -> Option<[u8; N]> {
-    let digit = |digit: u8| match digit {
-        b'0'..=b'9' => Some(digit - b'0'),
-        b'a'..=b'f' => Some(digit - b'a' + 10),
-        _ => None,
-    };
-    let (pairs, []) = text.as_bytes().as_chunks::<2>() else { return None };
     let mut bytes = [0; N];
-    if pairs.len() != N {
-        return None;
-    }
-    for (byte, [high, low]) in bytes.iter_mut().zip(pairs) {
-        *byte = digit(*high)? << 4 | digit(*low)?;
-    }
-    Some(bytes)
+    hex::decode_to_slice(text, &mut bytes).ok()?;
+    (!text.bytes().any(|digit| digit.is_ascii_uppercase())).then_some(bytes)
 }
 
 #[cfg(test)]

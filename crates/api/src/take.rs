@@ -10,7 +10,7 @@ use crate::outcome::{Committed, Rejection};
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Take {
-    /// The state in which to look for an instance that will receive the event.
+    /// The state to take an instance from.
     pub state: String,
     /// The event to propose to the instance.
     pub event: String,
@@ -22,11 +22,11 @@ pub struct Take {
     pub data: Option<Map<String, Value>>,
 }
 
-/// The answer to `POST /v1/machines/{machine}/take`.
+/// The response to `POST /v1/machines/{machine}/take`.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 #[serde(tag = "outcome", rename_all = "snake_case")]
 pub enum TakeOutcome {
-    /// An instance matched the `Take` request, and the request's event caused a transition of that instance.
+    /// An instance matched and made the transition.
     Taken(Taken),
     /// No matching instance was found.
     None {
@@ -40,9 +40,9 @@ pub enum TakeOutcome {
 /// The instance that a `Take` request has selected, and its transition.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct Taken {
-    /// The name of the machine.
+    /// The machine name.
     pub machine: String,
-    /// The id of the instance.
+    /// The instance id.
     pub id: String,
     /// The transition that the `Take` request caused, with the instance's new revision. A later proposal can send this revision as `expect.revision`,
     /// to ensure that no other client has changed the instance.
@@ -53,7 +53,7 @@ pub struct Taken {
 }
 
 impl TakeOutcome {
-    /// Returns the HTTP status and the command line's exit code for this outcome.
+    /// Returns the HTTP status and the CLI exit code for this outcome.
     pub const fn meaning(&self) -> Meaning {
         match self {
             TakeOutcome::Taken(_) => of(200, Exit::Ok),
@@ -63,7 +63,7 @@ impl TakeOutcome {
     }
 }
 
-/// The answer to a deletion.
+/// The response to a deletion.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 #[serde(tag = "outcome", rename_all = "snake_case")]
 pub enum Deletion<T = Deleted> {
@@ -76,9 +76,9 @@ pub enum Deletion<T = Deleted> {
 /// A deleted instance.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct Deleted {
-    /// The name of the machine.
+    /// The machine name.
     pub machine: String,
-    /// The id of the instance.
+    /// The instance id.
     pub id: String,
     /// The last state of the deleted instance.
     pub state: String,
@@ -86,23 +86,23 @@ pub struct Deleted {
     pub revision: u64,
     /// The log index of the deletion.
     pub index: u64,
-    /// The term of the log entry at `index`.
+    /// The term of the entry at `index`.
     pub term: u64,
 }
 
 /// A deleted machine.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct DeletedMachine {
-    /// The name of the machine.
+    /// The machine name.
     pub machine: String,
     /// The log index of the deletion.
     pub index: u64,
-    /// The term of the log entry at `index`.
+    /// The term of the entry at `index`.
     pub term: u64,
 }
 
 impl<T> Deletion<T> {
-    /// Returns the HTTP status and the command line's exit code for this outcome.
+    /// Returns the HTTP status and the CLI exit code for this outcome.
     pub const fn meaning(&self) -> Meaning {
         match self {
             Deletion::Deleted(_) => of(200, Exit::Ok),

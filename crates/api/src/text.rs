@@ -1,5 +1,5 @@
-//! Escapes texts from users before they are shown. An escape sequence in an id, a description or data could change the display of a terminal, and
-//! a bidirectional control could make a text look like another one.
+//! Escapes user-supplied text before it is displayed. An escape sequence in an id, a description or data could change the display of a terminal, and
+//! a bidirectional control could disguise one string as another.
 
 use std::borrow::Cow;
 use std::fmt::Write as _;

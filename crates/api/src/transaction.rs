@@ -27,7 +27,7 @@ fn steps_without_request_ids<'de, D: Deserializer<'de>>(deserializer: D) -> Resu
     Ok(steps)
 }
 
-/// The answer to a transaction.
+/// The response to a transaction.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 #[serde(tag = "outcome", rename_all = "snake_case")]
 pub enum TransactionOutcome {
@@ -48,7 +48,7 @@ pub enum TransactionOutcome {
 }
 
 impl TransactionOutcome {
-    /// Returns the HTTP status and the command line's exit code for this outcome.
+    /// Returns the HTTP status and the CLI exit code for this outcome.
     pub const fn meaning(&self) -> Meaning {
         match self {
             TransactionOutcome::Committed { .. } => of(200, Exit::Ok),

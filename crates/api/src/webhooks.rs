@@ -1,4 +1,4 @@
-//! Bodies of `/v1/webhooks`. A webhook (webhook) is a URL that receives the events of the [feed](crate::feed).
+//! Bodies of `/v1/webhooks`. A webhook is a URL that receives the events of the [feed](crate::feed).
 
 use serde::{Deserialize, Serialize};
 
@@ -21,7 +21,7 @@ pub struct SetWebhook {
     pub from: Option<Position>,
 }
 
-/// The answer to `GET /v1/webhooks`.
+/// The response to `GET /v1/webhooks`.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct WebhookList {
     /// All webhooks, sorted by name.
@@ -31,7 +31,7 @@ pub struct WebhookList {
 /// The settings and the delivery progress of one webhook.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct WebhookStatus {
-    /// The name of the webhook.
+    /// The webhook name.
     pub name: String,
     /// The URL to which events are sent.
     pub url: String,
@@ -44,7 +44,7 @@ pub struct WebhookStatus {
     pub position: Position,
     /// The number of events after `position`, including events that do not match the webhook's filter.
     pub lag: u64,
-    /// The reason why the last delivery has failed.
+    /// Why the last delivery failed.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub error: Option<String>,
 }
@@ -55,7 +55,7 @@ pub struct WebhookStatus {
 pub enum WebhookState {
     /// Events are delivered to the webhook.
     Active,
-    /// An operator has paused the webhook.
+    /// An operator paused the webhook.
     Paused,
     /// Delivery stopped after a restore from a backup, because the receiver may have seen events that the backup lacks. `PUT` resumes it.
     Restored,
@@ -63,10 +63,10 @@ pub enum WebhookState {
     Compacted,
 }
 
-/// The answer to a request that changes a webhook.
+/// The response to a request that changes a webhook.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct WebhookChanged {
-    /// The name of the webhook.
+    /// The webhook name.
     pub name: String,
     /// The log index of the change.
     pub index: u64,

@@ -128,7 +128,10 @@ mod tests {
         let cut_off = status(None, &[3], &[1, 2]);
         let told = reason(&[Ok(cut_off.clone()), Ok(status(None, &[1, 2], &[3]))]);
         assert!(told.starts_with("there is no leader, but 2 of 3 voters can"), "{told}");
-        assert!(told.ends_with("; node 3 runs, but the other nodes do not reach it: refused"), "{told}");
+        assert!(
+            told.ends_with("; node 3 is running, but the other nodes cannot reach it: refused"),
+            "{told}"
+        );
         let told = reason(&[Ok(cut_off), Ok(status(Some(2), &[1, 2, 3], &[]))]);
         assert_eq!(told, "node 2 leads and has not answered yet");
     }
@@ -137,7 +140,7 @@ mod tests {
     #[test]
     fn a_leader_that_is_not_reached_does_not_lead() {
         let told = reason(&[Ok(status(Some(2), &[1, 3], &[2]))]);
-        assert!(told.starts_with("the leader, node 2, does not answer"), "{told}");
+        assert!(told.starts_with("the leader, node 2, is not responding"), "{told}");
         assert!(!told.contains("leads"), "{told}");
     }
 }

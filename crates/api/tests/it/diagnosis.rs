@@ -40,7 +40,7 @@ fn each_problem_of_a_status_is_named_and_the_heaviest_comes_first() {
     let one = |change: Value| [status(Some(1), [well(), change, well()])];
     check(&[], &[], "");
     check(&one(well()), &[], "");
-    check(&one(down()), &["not_reached 2"], "node 2 at n2:7481 did not answer: connection refused");
+    check(&one(down()), &["not_reached 2"], "node 2 at n2:7481 did not respond: connection refused");
     check(&one(json!({"disk_full": true})), &["disk_full 2"], "the disk of node 2 is full");
     check(
         &one(json!({"damaged_entries": 4, "state_lost": true})),
@@ -78,12 +78,12 @@ fn each_problem_of_a_status_is_named_and_the_heaviest_comes_first() {
 
     let no_quorum = status(None, [well(), down(), down()]);
     let three = ["no_leader null", "not_reached 2", "not_reached 3"];
-    check(&[no_quorum], &three, "only 1 of 3 voters can be reached: writes and reads wait until there are 2");
+    check(&[no_quorum], &three, "only 1 of 3 voters are reachable: reads and writes need 2");
     let dead_leader = status(Some(3), [well(), well(), down()]);
     check(
         &[dead_leader],
         &["no_leader null", "not_reached 3"],
-        "the leader, node 3, does not answer, but 2 of 3",
+        "the leader, node 3, is not responding, but 2 of 3",
     );
 }
 
@@ -97,7 +97,7 @@ fn a_node_that_answers_only_the_caller_is_named_as_cut_off() {
     check(
         &[cut_off, others],
         &["not_reached 3"],
-        "node 3 runs, but the other nodes do not reach it at n3:7481",
+        "node 3 is running, but the other nodes cannot reach it at n3:7481",
     );
 }
 
@@ -115,7 +115,7 @@ fn a_cut_between_two_nodes_is_found_although_a_third_reaches_both() {
         view(2, [well(), well(), well()]),
         view(3, [silent(), well(), well()]),
     ];
-    check(&views, &["partial_partition 3"], "node 1 cannot reach node 3 at n3:7481, nor node 3 node 1");
+    check(&views, &["partial_partition 3"], "node 1 cannot reach node 3 at n3:7481 or vice versa");
     check(&views[1..], &["partial_partition 1"], "node 3 cannot reach node 1 at n1:7481, although");
     // One status is enough if a member knows that its link is down.
     let link = |rejected| json!({"unreachable": [{"id": 3, "reason": "why", "rejected": rejected}]});
@@ -127,7 +127,7 @@ fn a_cut_between_two_nodes_is_found_although_a_third_reaches_both() {
     );
     // A node that is down is one problem, not one for each link to it.
     let down = [1, 2].map(|node| view(node, [link(false), link(false), silent()]));
-    check(&down, &["not_reached 3"], "did not answer");
+    check(&down, &["not_reached 3"], "did not respond");
 }
 
 #[test]
@@ -148,14 +148,14 @@ fn nodes_that_contradict_each_other_are_named() {
     check(
         &[differ],
         &["diverged null"],
-        "after entry 9 the checksum of the state is aa on node 1, but bb on nodes 2, 3",
+        "the state checksum at index 9 is aa on node 1, but bb on nodes 2, 3",
     );
     let leader = |term| json!({"role": "leader", "term": term});
     check(&[view(1, [leader(2), leader(1), json!({})])], &[], "");
     check(
         &[view(1, [leader(2), leader(2), json!({})])],
         &["diverged null"],
-        "nodes 1, 2 lead in the same term 2",
+        "nodes 1, 2 are leaders in the same term 2",
     );
 
     let ours = view(1, [at(9, "aa"), at(9, "aa"), at(9, "aa")]);
@@ -185,7 +185,7 @@ fn risks_are_named_before_they_cause_an_outage() {
     let [healthy] = one(json!({}));
     check(&[ClusterStatus { voters: Some(2), ..healthy.clone() }], &["two_voters null"], "needs both");
     for (state, words) in
-        [("active", "deliveries fail"), ("restored", "restore"), ("compacted", "no longer kept")]
+        [("active", "deliveries are failing"), ("restored", "restore"), ("compacted", "compacted")]
     {
         let webhook = serde_json::from_value(json!({"name": "mail", "state": state, "lag": 4})).unwrap();
         check(

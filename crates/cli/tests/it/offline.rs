@@ -62,7 +62,7 @@ fn a_wrong_call_ends_with_2_and_says_what_is_wrong() {
         ),
         (&["propose", "a/b", "start", "--key", ""], "'--key <KEY>': it has 0 bytes"),
         // Regression test: the error for an invalid `--key` named an HTTP header instead of the flag.
-        (&["propose", "a/b", "start", "--key", "größe"], "'größe' for '--key <KEY>': it contains 'ö'"),
+        (&["propose", "a/b", "start", "--key", "größe"], "'größe' for '--key <KEY>': may contain only ASCII"),
         (&["get", "über/b"], "only ASCII letters"),
         (&["machine", "list", "-o", "xml"], "table"),
         (&["machine", "list", "--endpoint", "https://a"], "needs the certificate of the cluster"),

@@ -11,13 +11,13 @@ use quorate_api::problem::{Problem, ProblemCode, WasApplied};
 use serde::de::DeserializeOwned;
 use tokio::time::Instant;
 
-use crate::calls::status_call;
 use crate::config::ClientConfig;
 use crate::endpoint::{Endpoint, Endpoints};
 use crate::error::{ClientError, ConfigError, Failure, FailureKind};
-use crate::exchange::{Call, Exchange, LastReceived, RawAnswer, Times};
-use crate::in_flight::InFlight;
-use crate::retry::{Jitter, RetryPolicy, may_repeat};
+use crate::http::{Call, Exchange, LastReceived, RawAnswer, Times};
+use crate::operations::status_call;
+use crate::retry::in_flight::InFlight;
+use crate::retry::policy::{Jitter, RetryPolicy, may_repeat};
 
 /// A client of one cluster. A clone is cheap and shares the connections and the state of the endpoints.
 #[derive(Clone, Debug)]

@@ -4,10 +4,10 @@ use std::time::Duration;
 
 use quorate_tls::ClientTls;
 
-use crate::breaker::BreakerPolicy;
+use crate::auth::token::Token;
 use crate::endpoint::Endpoint;
-use crate::retry::RetryPolicy;
-use crate::token::Token;
+use crate::retry::breaker::BreakerPolicy;
+use crate::retry::policy::RetryPolicy;
 
 /// The settings of a client.
 #[derive(Clone, Debug)]

@@ -4,8 +4,8 @@ use std::fmt;
 use std::net::IpAddr;
 use std::time::Duration;
 
-use crate::breaker::{Breaker, BreakerPolicy};
 use crate::error::ConfigError;
+use crate::retry::breaker::{Breaker, BreakerPolicy};
 
 /// The address of one node: `http://HOST:PORT` or `https://HOST:PORT`.
 #[derive(Clone, PartialEq, Eq, Debug)]

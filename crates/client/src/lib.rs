@@ -23,34 +23,27 @@
 //! Reading order: `client` (the loop of attempts), `retry` and `breaker` (its rules), `endpoint` (the choice of the endpoint), `exchange` (one HTTP
 //! exchange), `calls` (the routes), `batch` and `watch` (many proposals, the feed), `download` (backups), `signing`, `error`.
 
-mod batch;
-mod breaker;
-mod calls;
+mod auth;
 mod client;
 mod config;
-mod connections;
-mod download;
 mod endpoint;
 mod error;
-mod exchange;
-mod in_flight;
+mod http;
+mod operations;
 mod retry;
-mod signing;
-mod token;
-mod watch;
 
-pub use batch::{MAX_BATCH_LEN, Pipeline};
-pub use breaker::{Breaker, BreakerPolicy, BreakerState};
-pub use calls::{DefinitionFormat, ListQuery, RequestId, WriteOptions, encode};
+pub use auth::signing::{SignedPropose, SigningKey};
+pub use auth::token::Token;
 pub use client::Client;
 pub use config::ClientConfig;
-pub use download::Download;
 pub use endpoint::{Endpoint, Endpoints};
 pub use error::{ClientError, ConfigError, Failure, FailureKind};
+pub use operations::backup::Download;
+pub use operations::batch::{MAX_BATCH_LEN, Pipeline};
+pub use operations::watch::Watch;
+pub use operations::{DefinitionFormat, ListQuery, RequestId, WriteOptions, encode};
 /// The types of the HTTP interface.
 pub use quorate_api as api;
 pub use quorate_tls::{ClientTls, TlsError};
-pub use retry::{Jitter, RetryPolicy, may_repeat, random_id};
-pub use signing::{SignedPropose, SigningKey};
-pub use token::Token;
-pub use watch::Watch;
+pub use retry::breaker::{Breaker, BreakerPolicy, BreakerState};
+pub use retry::policy::{Jitter, RetryPolicy, may_repeat, random_id};

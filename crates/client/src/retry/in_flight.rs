@@ -6,7 +6,7 @@ use std::task::Poll;
 
 use crate::endpoint::Endpoint;
 use crate::error::FailureKind;
-use crate::exchange::RawAnswer;
+use crate::http::RawAnswer;
 
 /// A finished attempt of a call: the endpoint's index in the endpoint list, the endpoint, and the result.
 type Ended = (usize, Endpoint, Result<RawAnswer, FailureKind>);

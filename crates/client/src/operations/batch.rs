@@ -11,10 +11,10 @@ use quorate_api::outcome::Outcome;
 use quorate_api::problem::{Problem, ProblemCode, WasApplied};
 use tokio::sync::{Semaphore, mpsc, oneshot};
 
-use crate::calls::{call, random_key};
 use crate::client::{Attempts, Client, unlogged_rejection};
 use crate::error::{ClientError, Failure, FailureKind};
-use crate::exchange::{Call, RawAnswer, is_transient};
+use crate::http::{Call, RawAnswer, is_transient};
+use crate::operations::{call, random_key};
 
 /// The maximum number of creations and proposals in one batch request.
 pub const MAX_BATCH_LEN: usize = 1_000;

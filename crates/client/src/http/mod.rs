@@ -1,6 +1,8 @@
 //! Sends one HTTP request to one endpoint, enforces time and size limits, and classifies failures.
 //! Retries and the choice of the endpoint are in `client.rs`.
 
+pub(crate) mod pool;
+
 use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
 
@@ -13,11 +15,11 @@ use quorate_api::header::{QUORATE_AGE_MS, QUORATE_IS_LEADER};
 use quorate_api::problem::{Problem, ProblemCode, WasApplied};
 use tokio::time::{Instant, timeout_at};
 
+use crate::auth::token::Token;
 use crate::config::ClientConfig;
-use crate::connections::{Connections, deepest};
 use crate::endpoint::Endpoint;
 use crate::error::FailureKind;
-use crate::token::Token;
+use crate::http::pool::{Connections, deepest};
 
 /// The HTTP request of one client call. Retries send it again.
 #[derive(Clone, Debug)]

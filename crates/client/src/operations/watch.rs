@@ -10,11 +10,11 @@ use quorate_api::feed::{Event, EventFilter, Position};
 use quorate_api::problem::{Problem, ProblemCode, WasApplied};
 use serde::Deserialize;
 
-use crate::calls::{call, with_query};
 use crate::client::Client;
 use crate::error::{ClientError, Failure, FailureKind};
-use crate::exchange::Call;
-use crate::retry::Jitter;
+use crate::http::Call;
+use crate::operations::{call, with_query};
+use crate::retry::policy::Jitter;
 
 /// The events of a cluster, each once and in order.
 #[derive(Debug)]

@@ -6,10 +6,10 @@ use bytes::Bytes;
 use http_body_util::BodyExt;
 use hyper::body::{Body, Incoming};
 
-use crate::calls::backup_call;
 use crate::client::Client;
-use crate::connections::deepest;
 use crate::error::{ClientError, Failure, FailureKind};
+use crate::http::pool::deepest;
+use crate::operations::backup_call;
 
 /// A backup that a node sends.
 #[derive(Debug)]

@@ -1,5 +1,9 @@
 //! One method for each route of the HTTP interface.
 
+pub(crate) mod backup;
+pub(crate) mod batch;
+pub(crate) mod watch;
+
 use std::borrow::Cow;
 use std::time::{Duration, Instant};
 
@@ -27,11 +31,11 @@ use quorate_api::transaction::{Transaction, TransactionOutcome};
 use quorate_api::webhooks::{SetWebhook, WebhookChanged, WebhookList};
 use serde::Serialize;
 
+use crate::auth::signing::{SignedPropose, SigningKey};
 use crate::client::{Client, read};
 use crate::error::ClientError;
-use crate::exchange::Call;
-use crate::retry::random_id;
-use crate::signing::{SignedPropose, SigningKey};
+use crate::http::Call;
+use crate::retry::policy::random_id;
 
 /// The id of a write. If the same write is sent again with the same id, it is applied once, and the client gets the first answer again.
 #[derive(Clone, PartialEq, Eq, Debug)]

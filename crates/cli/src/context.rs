@@ -53,7 +53,7 @@ impl Context {
     /// Builds a hint for an unknown machine name. `None` if the machine exists or the cluster does not answer.
     /// `said` is the cluster's error message. The hint suggests a similar name only if `said` suggests none.
     pub(crate) async fn suggest_machine(&self, machine: &str, said: &str) -> Option<String> {
-        let known = self.client.within(HINT_TIMEOUT).machines(Some(PAGE_LEN), None).await.ok()?;
+        let known = self.client.with_timeout(HINT_TIMEOUT).machines(Some(PAGE_LEN), None).await.ok()?;
         let names = known.machines.iter().map(|known| known.machine.as_str());
         if names.clone().any(|name| name == machine) {
             return None;
@@ -76,7 +76,7 @@ impl Context {
         state: Option<&str>,
         said: &str,
     ) -> Option<String> {
-        let definition = self.client.within(HINT_TIMEOUT).machine(machine, version).await.ok()?;
+        let definition = self.client.with_timeout(HINT_TIMEOUT).machine(machine, version).await.ok()?;
         let words = Vocabulary::of(&definition);
         let event_hint = event.and_then(|event| similar(event, &words.events, "event", said));
         event_hint.or_else(|| state.and_then(|state| similar(state, &words.states, "state", said)))

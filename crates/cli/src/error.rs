@@ -72,11 +72,11 @@ impl CliError {
 impl From<ClientError> for CliError {
     fn from(error: ClientError) -> CliError {
         let exit = match &error {
-            ClientError::Invalid(_) => Exit::Usage,
+            ClientError::InvalidArgument(_) => Exit::Usage,
             ClientError::NotAccepted { .. } => Exit::Unavailable,
             ClientError::Unknown { .. } => Exit::Unknown,
             ClientError::Refused { problem, .. } => problem.meaning().exit,
-            ClientError::Malformed { applied, .. } => match applied {
+            ClientError::InvalidResponse { applied, .. } => match applied {
                 WasApplied::No => Exit::Error,
                 WasApplied::Unknown => Exit::Unknown,
                 WasApplied::Yes => Exit::Applied,
@@ -112,7 +112,7 @@ impl From<ConfigError> for CliError {
 mod tests {
     use quorate_api::meaning::Exit;
     use quorate_api::problem::{Problem, ProblemCode, WasApplied};
-    use quorate_client::{ClientError, FailureKind};
+    use quorate_client::{AttemptErrorKind, ClientError};
 
     use super::CliError;
 
@@ -121,10 +121,14 @@ mod tests {
     fn the_exit_code_of_every_client_error_says_its_commit_status() {
         let problem =
             |applied| Box::new(Problem { applied, ..Problem::new(ProblemCode::Internal, "d", "h") });
-        let failures =
-            || vec![quorate_client::Failure { endpoint: "n:1".into(), kind: FailureKind::NoListener }];
+        let failures = || {
+            vec![quorate_client::AttemptError {
+                endpoint: "n:1".into(),
+                kind: AttemptErrorKind::ConnectionRefused,
+            }]
+        };
         let mut errors = vec![
-            (ClientError::Invalid("no".into()), Exit::Usage),
+            (ClientError::InvalidArgument("no".into()), Exit::Usage),
             (ClientError::NotAccepted { attempts: 1, failures: failures() }, Exit::Unavailable),
             (ClientError::Unknown { attempts: 1, failures: failures() }, Exit::Unknown),
         ];
@@ -136,7 +140,7 @@ mod tests {
             let endpoint = "n:1".to_owned();
             let refused = ClientError::Refused { endpoint, status: 500, problem: problem(applied) };
             let endpoint = "n:1".to_owned();
-            let malformed = ClientError::Malformed { endpoint, detail: "no".into(), applied };
+            let malformed = ClientError::InvalidResponse { endpoint, detail: "no".into(), applied };
             errors.extend([(refused, exit), (malformed, exit)]);
         }
         for (error, exit) in errors {
@@ -153,8 +157,10 @@ mod tests {
     fn a_write_that_was_not_accepted_says_once_that_nothing_was_changed() {
         for detail in ["no leader is known", "no leader is known: nothing was changed"] {
             let problem = Box::new(Problem::new(ProblemCode::NoLeader, detail, "wait"));
-            let failure =
-                quorate_client::Failure { endpoint: "n:1".into(), kind: FailureKind::Problem(503, problem) };
+            let failure = quorate_client::AttemptError {
+                endpoint: "n:1".into(),
+                kind: AttemptErrorKind::Problem(503, problem),
+            };
             let error = ClientError::NotAccepted { attempts: 1, failures: vec![failure] };
             let told = CliError::from_write(error).message.to_lowercase();
             assert_eq!(told.matches("nothing was changed").count(), 1, "{told}");

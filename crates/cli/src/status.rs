@@ -5,7 +5,9 @@ use std::time::Duration;
 
 use quorate_api::cluster::ClusterStatus;
 use quorate_api::diagnosis::{best, findings};
-use quorate_client::{Client, ClientConfig, ClientError, ConfigError, Endpoint, FailureKind, RetryPolicy};
+use quorate_client::{
+    AttemptErrorKind, Client, ClientConfig, ClientError, ConfigError, Endpoint, RetryPolicy,
+};
 use tokio::task::JoinSet;
 
 use crate::output::stderr::note;
@@ -47,7 +49,7 @@ pub(crate) async fn report_stalls(client: Client, config: ClientConfig, timeout:
 
 fn has_no_listener(answer: &StatusResult) -> bool {
     let Err(ClientError::NotAccepted { failures, .. }) = answer else { return false };
-    failures.iter().all(|failure| failure.kind == FailureKind::NoListener)
+    failures.iter().all(|failure| failure.kind == AttemptErrorKind::ConnectionRefused)
 }
 
 /// The answer of one endpoint to a request for the cluster status.

@@ -13,11 +13,11 @@ use tokio::time::Instant;
 
 use crate::config::ClientConfig;
 use crate::endpoint::{Endpoint, Endpoints};
-use crate::error::{ClientError, ConfigError, Failure, FailureKind};
-use crate::http::{Call, Exchange, LastReceived, RawAnswer, Times};
+use crate::error::{AttemptError, AttemptErrorKind, ClientError, ConfigError};
+use crate::http::{CallTime, LastReceived, Operation, RawResponse, Transport};
 use crate::operations::status_call;
 use crate::retry::in_flight::InFlight;
-use crate::retry::policy::{Jitter, RetryPolicy, may_repeat};
+use crate::retry::policy::{Jitter, RetryPolicy, may_retry};
 
 /// A client of one cluster. A clone is cheap and shares the connections and the state of the endpoints.
 #[derive(Clone, Debug)]
@@ -29,18 +29,18 @@ pub struct Client {
 
 #[derive(Debug)]
 struct Shared {
-    exchange: Exchange,
+    transport: Transport,
     retry: RetryPolicy,
     hedge_after: Duration,
     generate_keys: bool,
     /// When the client was created. The circuit breakers measure time from this instant.
     started: Instant,
-    knowledge: Mutex<Knowledge>,
+    state: Mutex<State>,
 }
 
 /// The state of the endpoints and of the open calls. It is locked for a few instructions at a time, never across an await.
 #[derive(Debug)]
-struct Knowledge {
+struct State {
     endpoints: Endpoints,
     jitter: Jitter,
     /// The last failure of each endpoint that is still failing. A call reports these failures if it sends nothing because all breakers are open.
@@ -54,7 +54,7 @@ struct Knowledge {
 }
 
 /// The last failure of each endpoint, by the position of the endpoint in the list.
-type Failures = BTreeMap<usize, Failure>;
+type Failures = BTreeMap<usize, AttemptError>;
 
 /// A guard that counts a call in `calls_open` until it is dropped.
 struct OpenCall<'a>(&'a Client);
@@ -86,19 +86,19 @@ impl Client {
         if let Some(endpoint) =
             config.endpoints.iter().find(|one| one.needs_certificates() && config.tls.is_none())
         {
-            let why =
+            let reason =
                 "https needs the certificate of the cluster's authority (--certs, QUORATE_CERTS)".to_owned();
-            return Err(ConfigError { endpoint: endpoint.to_string(), why });
+            return Err(ConfigError { endpoint: endpoint.to_string(), reason });
         }
         if let Some(endpoint) = config.endpoints.iter().find(|one| one.is_open(config.tls.is_some()))
             && config.token.is_some()
         {
-            let why = "the token (QUORATE_TOKEN) would be sent unencrypted: use https and a directory with ca.crt (--certs, QUORATE_CERTS)";
-            return Err(ConfigError { endpoint: endpoint.to_string(), why: why.to_owned() });
+            let reason = "the token (QUORATE_TOKEN) would be sent unencrypted: use https and a directory with ca.crt (--certs, QUORATE_CERTS)";
+            return Err(ConfigError { endpoint: endpoint.to_string(), reason: reason.to_owned() });
         }
-        let exchange = Exchange::new(&config);
+        let transport = Transport::new(&config);
         let endpoints = Endpoints::new(config.endpoints, &config.breaker)?;
-        let knowledge = Knowledge {
+        let state = State {
             endpoints,
             jitter: Jitter::from_entropy(),
             failures: Failures::new(),
@@ -107,12 +107,12 @@ impl Client {
             removed: BTreeSet::new(),
         };
         let shared = Shared {
-            exchange,
+            transport,
             retry: config.retry,
             hedge_after: config.hedge_after,
             generate_keys: config.generate_keys,
             started: Instant::now(),
-            knowledge: Mutex::new(knowledge),
+            state: Mutex::new(state),
         };
         Ok(Client { shared: Arc::new(shared), call_timeout: config.call_timeout })
     }
@@ -125,41 +125,41 @@ impl Client {
 
     /// The addresses of all endpoints, separated by commas, for messages to the user.
     pub fn endpoint_list(&self) -> String {
-        self.knowledge().endpoints.list()
+        self.state().endpoints.list()
     }
 
     /// The endpoints of nodes that answered that they were removed from the cluster: `HOST:PORT`.
     pub fn removed_endpoints(&self) -> Vec<String> {
-        self.knowledge().removed.iter().cloned().collect()
+        self.state().removed.iter().cloned().collect()
     }
 
     /// How long the calls in progress have waited without any answer. `None` if no call is in progress.
     pub fn waiting(&self) -> Option<Duration> {
-        let knowledge = self.knowledge();
-        (knowledge.calls_open > 0).then(|| knowledge.waiting_since.elapsed())
+        let state = self.state();
+        (state.calls_open > 0).then(|| state.waiting_since.elapsed())
     }
 
     /// Sends a call and reads the answer as `T`. A rejection is an answer too; a [`Problem`] is an error.
-    pub(crate) async fn call<T: DeserializeOwned>(&self, call: &Call) -> Result<T, ClientError> {
-        read(call, &self.answer(call).await?)
+    pub(crate) async fn call<T: DeserializeOwned>(&self, call: &Operation) -> Result<T, ClientError> {
+        read(call, &self.response(call).await?)
     }
 
     /// Requests a membership change or a leadership transfer. Most of these requests cannot be retried safely after a timeout. So before it sends the
     /// request, the client looks for a node that answers and can reach the leader.
-    pub(crate) async fn change<T: DeserializeOwned>(&self, call: &Call) -> Result<T, ClientError> {
-        if self.knowledge().endpoints.len() == 1 {
+    pub(crate) async fn change<T: DeserializeOwned>(&self, call: &Operation) -> Result<T, ClientError> {
+        if self.state().endpoints.len() == 1 {
             return self.call(call).await;
         }
         let began = Instant::now();
         let (endpoint, _) = self.best_status().await?;
-        self.knowledge().endpoints.prefer(&endpoint);
+        self.state().endpoints.prefer(&endpoint);
         let call_timeout = self.call_timeout.map(|timeout| timeout.saturating_sub(began.elapsed()));
         Client { call_timeout, ..self.clone() }.call(call).await
     }
 
     /// All endpoints, starting with `first` (`HOST:PORT`).
     pub(crate) fn endpoints_from(&self, first: &str) -> Vec<Endpoint> {
-        let mut all = self.knowledge().endpoints.others("");
+        let mut all = self.state().endpoints.others("");
         all.sort_by_key(|(_, endpoint)| endpoint.authority() != first);
         all.into_iter().map(|(_, endpoint)| endpoint).collect()
     }
@@ -180,48 +180,48 @@ impl Client {
     }
 
     /// Direct access to the HTTP connections, for streamed answers (backups and the change feed).
-    pub(crate) fn exchange(&self) -> &Exchange {
-        &self.shared.exchange
+    pub(crate) fn transport(&self) -> &Transport {
+        &self.shared.transport
     }
 
     /// Fetches the cluster status, and returns it with the endpoint that sent it.
     /// If the answering node cannot reach the leader, this asks all other endpoints in parallel and picks the most complete answer.
     pub(crate) async fn best_status(&self) -> Result<(String, ClusterStatus), ClientError> {
         let call = status_call();
-        let first = self.answer(&call).await?;
+        let first = self.response(&call).await?;
         let status: ClusterStatus = read(&call, &first)?;
-        let mut answers = vec![(first.endpoint, status)];
-        if !answers[0].1.reach().0 {
+        let mut responses = vec![(first.endpoint, status)];
+        if !responses[0].1.reach().0 {
             let mut in_flight = InFlight::default();
-            let times = Times { elapsed: Duration::ZERO, left: Some(STATUS_TIMEOUT) };
-            let (exchange, call) = (&self.shared.exchange, &call);
-            let others = self.knowledge().endpoints.others(&answers[0].0);
+            let time = CallTime { elapsed: Duration::ZERO, left: Some(STATUS_TIMEOUT) };
+            let (transport, call) = (&self.shared.transport, &call);
+            let others = self.state().endpoints.others(&responses[0].0);
             for (position, endpoint) in others {
                 in_flight.push(position, async move {
-                    let result = exchange.send(&endpoint, call, times, &LastReceived::default()).await;
+                    let result = transport.send(&endpoint, call, time, &LastReceived::default()).await;
                     (position, endpoint, result)
                 });
             }
             while !in_flight.is_empty() {
-                if let (_, _, Ok(answer)) = in_flight.next().await
-                    && let Ok(status) = read(call, &answer)
+                if let (_, _, Ok(response)) = in_flight.next().await
+                    && let Ok(status) = read(call, &response)
                 {
-                    answers.push((answer.endpoint, status));
+                    responses.push((response.endpoint, status));
                 }
             }
         }
-        let best = answers.into_iter().max_by_key(|(_, status)| status.reach());
+        let best = responses.into_iter().max_by_key(|(_, status)| status.reach());
         Ok(best.expect("the first answer is in the list"))
     }
 
     /// Sends a call until an endpoint gives a final answer.
-    pub(crate) async fn answer(&self, call: &Call) -> Result<RawAnswer, ClientError> {
+    pub(crate) async fn response(&self, call: &Operation) -> Result<RawResponse, ClientError> {
         self.send_with_retry(call, &mut self.begin_call()).await
     }
 
     /// Starts the clock of a call.
     pub(crate) fn begin_call(&self) -> Attempts {
-        let (began, len) = (Instant::now(), self.knowledge().endpoints.len());
+        let (began, len) = (Instant::now(), self.state().endpoints.len());
         Attempts {
             began,
             deadline: self.call_timeout.and_then(|timeout| began.checked_add(timeout)),
@@ -238,9 +238,9 @@ impl Client {
     /// over, and beside the open attempts if they are silent for too long (hedging).
     pub(crate) async fn send_with_retry(
         &self,
-        call: &Call,
+        call: &Operation,
         attempts: &mut Attempts,
-    ) -> Result<RawAnswer, ClientError> {
+    ) -> Result<RawResponse, ClientError> {
         let _open = OpenCall::new(self);
         let last_received = LastReceived::default();
         let mut in_flight = InFlight::default();
@@ -266,20 +266,20 @@ impl Client {
             };
             attempts.last = position;
             let kind = match result {
-                Ok(answer) => {
+                Ok(response) => {
                     // Attempts that are still in flight to other endpoints may yet be applied, even if this answer is a refusal.
-                    attempts.unknown |= !in_flight.is_empty() && !call.only_reads();
-                    self.on_won(position, answer.leads, &in_flight);
-                    return final_answer(call, answer, attempts);
+                    attempts.unknown |= !in_flight.is_empty() && !call.is_read();
+                    self.on_success(position, response.is_leader, &in_flight);
+                    return final_response(call, response, attempts);
                 }
                 Err(kind) => kind,
             };
-            let failure = Failure { endpoint: endpoint.authority().to_owned(), kind };
-            let applied = if call.only_reads() { WasApplied::No } else { failure.applied() };
+            let failure = AttemptError { endpoint: endpoint.authority().to_owned(), kind };
+            let applied = if call.is_read() { WasApplied::No } else { failure.applied() };
             attempts.unknown |= applied == WasApplied::Unknown;
             self.on_failure(attempts, failure);
             // A call that may not be repeated is never hedged, so no other attempt is open.
-            if !may_repeat(applied, call.repeatable) {
+            if !may_retry(applied, call.idempotent) {
                 return Err(attempts.give_up());
             }
             due = Some(Instant::now());
@@ -289,7 +289,7 @@ impl Client {
     /// Sends the call to the next endpoint of this round, or ends the round. Returns the delay before the next attempt, or `None` if there is none.
     fn next_attempt<'a>(
         &'a self,
-        call: &'a Call,
+        call: &'a Operation,
         attempts: &mut Attempts,
         in_flight: &mut InFlight<'a>,
         last_received: &'a LastReceived,
@@ -304,21 +304,21 @@ impl Client {
             return self.end_round(attempts, in_flight);
         };
         attempts.count += 1;
-        let (exchange, times) =
-            (&self.shared.exchange, Times { elapsed: attempts.began.elapsed(), left: time_left });
+        let (transport, time) =
+            (&self.shared.transport, CallTime { elapsed: attempts.began.elapsed(), left: time_left });
         in_flight.push(position, async move {
-            let result = exchange.send(&endpoint, call, times, last_received).await;
+            let result = transport.send(&endpoint, call, time, last_received).await;
             (position, endpoint, result)
         });
-        call.repeatable.then(|| self.shared.hedge_after.saturating_add(call.expected_silence()))
+        call.idempotent.then(|| self.shared.hedge_after.saturating_add(call.expected_delay()))
     }
 
     /// Returns the backoff before the next round, or `None` if no endpoint can take part in it. A round does not wait for open attempts: otherwise
     /// a paused node would block the retries at all others.
     fn end_round(&self, attempts: &mut Attempts, in_flight: &InFlight<'_>) -> Option<Duration> {
-        let mut knowledge = self.knowledge();
+        let mut state = self.state();
         if attempts.count == 0 {
-            attempts.failures.clone_from(&knowledge.failures);
+            attempts.failures.clone_from(&state.failures);
         }
         for (position, (tried, failed)) in
             attempts.tried.iter_mut().zip(&mut attempts.failed_rounds).enumerate()
@@ -329,14 +329,14 @@ impl Client {
         }
         let next_round = attempts.failed_rounds.iter().zip(&attempts.tried).filter(|(_, tried)| !**tried);
         let failed_rounds = next_round.map(|(failed, _)| *failed).min()?;
-        let delay = knowledge.jitter.up_to(self.shared.retry.delay_bound(failed_rounds));
+        let delay = state.jitter.up_to(self.shared.retry.delay_bound(failed_rounds));
         attempts.time_left().is_none_or(|left| delay < left).then_some(delay)
     }
 
     /// Records that the attempt that ended last has failed.
-    pub(crate) fn on_failure(&self, attempts: &mut Attempts, failure: Failure) {
+    pub(crate) fn on_failure(&self, attempts: &mut Attempts, failure: AttemptError) {
         // After status 429 (overloaded), back off instead of asking the other nodes: they would forward the call to the same leader.
-        if matches!(failure.kind, FailureKind::Problem(429, _)) {
+        if matches!(failure.kind, AttemptErrorKind::Problem(429, _)) {
             attempts.tried.fill(true);
         }
         self.note(attempts.last, &failure);
@@ -344,80 +344,85 @@ impl Client {
     }
 
     /// Records that the endpoint at `position` answered a call. Endpoints that got the same call earlier and have not answered count as failed.
-    fn on_won(&self, position: usize, leads: Option<bool>, in_flight: &InFlight<'_>) {
+    fn on_success(&self, position: usize, is_leader: Option<bool>, in_flight: &InFlight<'_>) {
         let now = self.shared.started.elapsed();
-        let mut knowledge = self.knowledge();
-        knowledge.waiting_since = Instant::now();
-        knowledge.endpoints.on_answer(position);
-        match leads {
-            Some(true) => knowledge.endpoints.prefer_at(position),
-            Some(false) => knowledge.endpoints.on_refusal(position),
+        let mut state = self.state();
+        state.waiting_since = Instant::now();
+        state.endpoints.on_response(position);
+        match is_leader {
+            Some(true) => state.endpoints.prefer_at(position),
+            Some(false) => state.endpoints.on_refusal(position),
             None => {}
         }
-        knowledge.failures.remove(&position);
+        state.failures.remove(&position);
         for silent in in_flight.overtaken() {
-            knowledge.endpoints.on_failure(silent, now);
+            state.endpoints.on_failure(silent, now);
         }
     }
 
     fn choose(&self, tried: &mut [bool]) -> Option<(usize, Endpoint)> {
         let now = self.shared.started.elapsed();
-        let mut knowledge = self.knowledge();
-        let position = knowledge.endpoints.choose(now, tried)?;
+        let mut state = self.state();
+        let position = state.endpoints.choose(now, tried)?;
         tried[position] = true;
-        Some((position, knowledge.endpoints.get(position).clone()))
+        Some((position, state.endpoints.get(position).clone()))
     }
 
-    fn note(&self, position: usize, failure: &Failure) {
+    fn note(&self, position: usize, failure: &AttemptError) {
         let now: Duration = self.shared.started.elapsed();
-        let mut knowledge = self.knowledge();
-        if failure.is_the_endpoints() {
-            knowledge.endpoints.on_failure(position, now);
-            knowledge.failures.insert(position, failure.clone());
+        let mut state = self.state();
+        if failure.trips_breaker() {
+            state.endpoints.on_failure(position, now);
+            state.failures.insert(position, failure.clone());
             return;
         }
-        knowledge.endpoints.on_answer(position);
-        knowledge.failures.remove(&position);
-        knowledge.endpoints.on_refusal(position);
-        if matches!(&failure.kind, FailureKind::Problem(_, problem) if problem.code == ProblemCode::Removed) {
-            knowledge.removed.insert(failure.endpoint.clone());
+        state.endpoints.on_response(position);
+        state.failures.remove(&position);
+        state.endpoints.on_refusal(position);
+        if matches!(&failure.kind, AttemptErrorKind::Problem(_, problem) if problem.code == ProblemCode::Removed)
+        {
+            state.removed.insert(failure.endpoint.clone());
         }
     }
 
-    fn knowledge(&self) -> MutexGuard<'_, Knowledge> {
+    fn state(&self) -> MutexGuard<'_, State> {
         // A poisoned lock is ignored: at worst, the state is out of date and the client asks another endpoint first.
-        self.shared.knowledge.lock().unwrap_or_else(PoisonError::into_inner)
+        self.shared.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
 /// Reads an answer as `T`.
-pub(crate) fn read<T: DeserializeOwned>(call: &Call, answer: &RawAnswer) -> Result<T, ClientError> {
-    serde_json::from_slice(&answer.body).map_err(|error| ClientError::Malformed {
-        endpoint: answer.endpoint.clone(),
-        detail: format!("status {}: {error}", answer.status),
+pub(crate) fn read<T: DeserializeOwned>(call: &Operation, response: &RawResponse) -> Result<T, ClientError> {
+    serde_json::from_slice(&response.body).map_err(|error| ClientError::InvalidResponse {
+        endpoint: response.endpoint.clone(),
+        detail: format!("status {}: {error}", response.status),
         applied: call.applied_without_response(),
     })
 }
 
-/// Returns `answer`, or an error if its body is a [`Problem`].
+/// Returns `response`, or an error if its body is a [`Problem`].
 /// A refusal becomes `ClientError::Unknown` if an earlier attempt of the call may have been applied.
-fn final_answer(call: &Call, answer: RawAnswer, attempts: &Attempts) -> Result<RawAnswer, ClientError> {
-    if !answer.is_problem {
+fn final_response(
+    call: &Operation,
+    response: RawResponse,
+    attempts: &Attempts,
+) -> Result<RawResponse, ClientError> {
+    if !response.is_problem {
         let rejection =
-            (attempts.unknown && answer.status >= 400).then(|| serde_json::from_slice(&answer.body).ok());
+            (attempts.unknown && response.status >= 400).then(|| serde_json::from_slice(&response.body).ok());
         let Some(problem) = rejection.flatten().as_ref().and_then(unlogged_rejection) else {
-            return Ok(answer);
+            return Ok(response);
         };
-        let RawAnswer { endpoint, status, .. } = answer;
+        let RawResponse { endpoint, status, .. } = response;
         return Err(ClientError::Refused { endpoint, status, problem: Box::new(problem) }
             .after_unknown(attempts.count));
     }
-    let RawAnswer { endpoint, status, body, .. } = answer;
+    let RawResponse { endpoint, status, body, .. } = response;
     let problem = match serde_json::from_slice::<Problem>(&body) {
         Ok(problem) => Box::new(problem),
         Err(error) => {
             let (detail, applied) = (format!("status {status}: {error}"), call.applied_without_response());
-            return Err(ClientError::Malformed { endpoint, detail, applied });
+            return Err(ClientError::InvalidResponse { endpoint, detail, applied });
         }
     };
     let error = ClientError::Refused { endpoint, status, problem };
@@ -437,18 +442,18 @@ pub(crate) fn unlogged_rejection(rejection: &Rejection) -> Option<Problem> {
 
 impl<'a> OpenCall<'a> {
     fn new(client: &'a Client) -> OpenCall<'a> {
-        let mut knowledge = client.knowledge();
-        if knowledge.calls_open == 0 {
-            knowledge.waiting_since = Instant::now();
+        let mut state = client.state();
+        if state.calls_open == 0 {
+            state.waiting_since = Instant::now();
         }
-        knowledge.calls_open += 1;
+        state.calls_open += 1;
         OpenCall(client)
     }
 }
 
 impl Drop for OpenCall<'_> {
     fn drop(&mut self) {
-        self.0.knowledge().calls_open -= 1;
+        self.0.state().calls_open -= 1;
     }
 }
 
@@ -465,21 +470,23 @@ impl Attempts {
 
     /// Records the latest failure of an endpoint. Exception: a timeout does not replace an error answer from the node.
     /// The error answer is more useful, because the last attempt often times out only because the call's deadline is near.
-    fn note(&mut self, position: usize, failure: Failure) {
-        let has_answered =
-            self.failures.get(&position).is_some_and(|known| matches!(known.kind, FailureKind::Problem(..)));
-        if !(has_answered && matches!(failure.kind, FailureKind::TimedOut(_))) {
+    fn note(&mut self, position: usize, failure: AttemptError) {
+        let has_responded = self
+            .failures
+            .get(&position)
+            .is_some_and(|known| matches!(known.kind, AttemptErrorKind::Problem(..)));
+        if !(has_responded && matches!(failure.kind, AttemptErrorKind::TimedOut(_))) {
             self.failures.insert(position, failure);
         }
     }
 
     /// Builds the error for a call whose attempts have all failed. It lists each endpoint's last failure; error answers from nodes come first.
     fn give_up(&mut self) -> ClientError {
-        let (answers, others): (Vec<_>, Vec<_>) = std::mem::take(&mut self.failures)
+        let (responses, others): (Vec<_>, Vec<_>) = std::mem::take(&mut self.failures)
             .into_values()
-            .partition(|failure| matches!(failure.kind, FailureKind::Problem(..)));
+            .partition(|failure| matches!(failure.kind, AttemptErrorKind::Problem(..)));
         let mut failures = Vec::new();
-        answers.into_iter().chain(others).for_each(|failure| failure.add_to(&mut failures));
+        responses.into_iter().chain(others).for_each(|failure| failure.add_to(&mut failures));
         let attempts = self.count;
         if self.unknown {
             ClientError::Unknown { attempts, failures }

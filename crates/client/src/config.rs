@@ -16,7 +16,7 @@ pub struct ClientConfig {
     pub endpoints: Vec<Endpoint>,
     /// The certificates of this client. With them, endpoints without `http://` use TLS.
     pub tls: Option<ClientTls>,
-    /// The token of this client; see [`Token::from_environment`]. All endpoints must use TLS or be on this machine.
+    /// The token of this client; see [`Token::from_env`]. All endpoints must use TLS or be on this machine.
     pub token: Option<Token>,
     /// The time limit for a new connection.
     pub connect_timeout: Duration,
@@ -40,7 +40,7 @@ pub struct ClientConfig {
     /// The maximum number of idle connections for each endpoint.
     pub max_idle_connections: usize,
     /// The maximum size of an answer, in bytes.
-    pub max_answer_bytes: usize,
+    pub max_response_bytes: usize,
     /// The number of retries and the delays between them.
     pub retry: RetryPolicy,
     /// The circuit breakers of the endpoints.
@@ -61,7 +61,7 @@ impl ClientConfig {
             generate_keys: true,
             idle_timeout: Duration::from_secs(20),
             max_idle_connections: 1024,
-            max_answer_bytes: 64 * 1024 * 1024,
+            max_response_bytes: 64 * 1024 * 1024,
             retry: RetryPolicy::default(),
             breaker: BreakerPolicy::default(),
         }

@@ -22,7 +22,7 @@ impl Endpoint {
     /// # Errors
     /// If the text has another form.
     pub fn parse(text: &str) -> Result<Endpoint, ConfigError> {
-        let wrong = |why: &str| ConfigError { endpoint: text.to_owned(), why: why.to_owned() };
+        let wrong = |reason: &str| ConfigError { endpoint: text.to_owned(), reason: reason.to_owned() };
         let (rest, encrypted) = match (text.strip_prefix("http://"), text.strip_prefix("https://")) {
             (Some(rest), _) => (rest, Some(false)),
             (None, Some(rest)) => (rest, Some(true)),
@@ -59,8 +59,8 @@ impl Endpoint {
         let parts = text.split(',').map(str::trim).filter(|part| !part.is_empty());
         let endpoints = parts.map(Endpoint::parse).collect::<Result<Vec<_>, _>>()?;
         if endpoints.is_empty() {
-            let why = "the list of endpoints is empty".to_owned();
-            return Err(ConfigError { endpoint: text.to_owned(), why });
+            let reason = "the list of endpoints is empty".to_owned();
+            return Err(ConfigError { endpoint: text.to_owned(), reason });
         }
         Ok(endpoints)
     }
@@ -118,8 +118,8 @@ impl Endpoints {
     /// Fails if `endpoints` is empty.
     pub fn new(endpoints: Vec<Endpoint>, policy: &BreakerPolicy) -> Result<Endpoints, ConfigError> {
         if endpoints.is_empty() {
-            let why = "at least one endpoint is needed".to_owned();
-            return Err(ConfigError { endpoint: String::new(), why });
+            let reason = "at least one endpoint is needed".to_owned();
+            return Err(ConfigError { endpoint: String::new(), reason });
         }
         let avoided_until = vec![Duration::ZERO; endpoints.len()];
         let all = endpoints.into_iter().map(|endpoint| (endpoint, Breaker::new(policy.clone()))).collect();
@@ -170,7 +170,7 @@ impl Endpoints {
     }
 
     /// Records that the endpoint at `position` answered, even if with an error. This closes its circuit breaker.
-    pub fn on_answer(&mut self, position: usize) {
+    pub fn on_response(&mut self, position: usize) {
         self.all[position].1.on_success();
         self.avoided_until[position] = Duration::ZERO;
     }

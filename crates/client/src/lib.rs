@@ -20,7 +20,7 @@
 //! # }
 //! ```
 //!
-//! Reading order: `client` (the loop of attempts), `retry` and `breaker` (its rules), `endpoint` (the choice of the endpoint), `exchange` (one HTTP
+//! Reading order: `client` (the loop of attempts), `retry` and `breaker` (its rules), `endpoint` (the choice of the endpoint), `transport` (one HTTP
 //! exchange), `calls` (the routes), `batch` and `watch` (many proposals, the feed), `download` (backups), `signing`, `error`.
 
 mod auth;
@@ -32,12 +32,12 @@ mod http;
 mod operations;
 mod retry;
 
-pub use auth::signing::{SignedPropose, SigningKey};
+pub use auth::signing::{SignedProposal, SigningKey};
 pub use auth::token::Token;
 pub use client::Client;
 pub use config::ClientConfig;
 pub use endpoint::{Endpoint, Endpoints};
-pub use error::{ClientError, ConfigError, Failure, FailureKind};
+pub use error::{AttemptError, AttemptErrorKind, ClientError, ConfigError};
 pub use operations::backup::Download;
 pub use operations::batch::{MAX_BATCH_LEN, Pipeline};
 pub use operations::watch::Watch;
@@ -46,4 +46,4 @@ pub use operations::{DefinitionFormat, ListQuery, RequestId, WriteOptions, encod
 pub use quorate_api as api;
 pub use quorate_tls::{ClientTls, TlsError};
 pub use retry::breaker::{Breaker, BreakerPolicy, BreakerState};
-pub use retry::policy::{Jitter, RetryPolicy, may_repeat, random_id};
+pub use retry::policy::{Jitter, RetryPolicy, may_retry, random_id};

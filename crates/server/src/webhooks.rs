@@ -288,12 +288,12 @@ fn deepest(error: &dyn std::error::Error) -> String {
 
 const RETRY: RetryPolicy = RetryPolicy {
     max_attempts: u32::MAX,
-    delay_base: Duration::from_millis(200),
+    base_delay: Duration::from_millis(200),
     max_delay: Duration::from_secs(30),
 };
 const BREAKER: BreakerPolicy = BreakerPolicy {
     max_failures: 8,
-    open_time_base: Duration::from_secs(10),
+    base_open_time: Duration::from_secs(10),
     max_open_time: Duration::from_secs(60),
 };
 /// The interval in which the leader looks for changed webhooks.

@@ -57,7 +57,7 @@ const DEFAULT_TIMEOUT: Duration = Duration::from_secs(60);
 /// The retry policy of an import: unlimited attempts, because `--timeout` limits the time without an answer.
 const RETRY_FOREVER: RetryPolicy = RetryPolicy {
     max_attempts: u32::MAX,
-    delay_base: Duration::from_millis(20),
+    base_delay: Duration::from_millis(20),
     max_delay: Duration::from_millis(500),
 };
 

@@ -150,7 +150,7 @@ impl Session {
         loop {
             // A call to a node that hangs must not outlast the timeout of the whole import.
             let call_timeout = self.watchdog.time_left().max(MIN_CALL_TIME);
-            let error = match call(self.client.within(call_timeout)).await {
+            let error = match call(self.client.with_timeout(call_timeout)).await {
                 Ok(answer) => return Ok(Some(answer)),
                 Err(error) => error,
             };
@@ -172,7 +172,9 @@ impl Session {
             ClientError::NotAccepted { .. } | ClientError::Unknown { .. } => {
                 self.watchdog.miss(&error).map(|()| true)
             }
-            ClientError::Invalid(_) | ClientError::Refused { .. } | ClientError::Malformed { .. } => {
+            ClientError::InvalidArgument(_)
+            | ClientError::Refused { .. }
+            | ClientError::InvalidResponse { .. } => {
                 let failure = CliError::from(error);
                 let place = line.map(|line| format!("line {line}: ")).unwrap_or_default();
                 Err(CliError { message: format!("{place}{}", failure.message), ..failure })

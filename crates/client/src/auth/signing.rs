@@ -26,14 +26,14 @@ struct KeyFile {
 
 /// A signed proposal, ready to be sent. It can be sent several times, and is applied once.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub struct SignedPropose {
+pub struct SignedProposal {
     pub(crate) machine: String,
     pub(crate) id: String,
     pub(crate) text: String,
     pub(crate) signature: String,
 }
 
-impl SignedPropose {
+impl SignedProposal {
     /// The signed text.
     pub fn text(&self) -> &str {
         &self.text
@@ -101,7 +101,7 @@ impl SigningKey {
         proposal: &Propose,
         key: &str,
         until_ms: u64,
-    ) -> SignedPropose {
+    ) -> SignedProposal {
         let (machine, id) = (machine.to_owned(), id.to_owned());
         let text = SignedText {
             purpose: PURPOSE.to_owned(),
@@ -115,7 +115,7 @@ impl SigningKey {
         };
         let text = serde_json::to_string(&text).expect("texts and numbers are always JSON");
         let signature = to_hex(self.pair.sign(text.as_bytes()).as_ref());
-        SignedPropose { machine, id, text, signature }
+        SignedProposal { machine, id, text, signature }
     }
 }
 

@@ -26,12 +26,12 @@ impl Token {
     ///
     /// # Errors
     /// As [`Token::parse`].
-    pub fn from_environment() -> Result<Option<Token>, String> {
+    pub fn from_env() -> Result<Option<Token>, String> {
         match std::env::var_os("QUORATE_TOKEN").filter(|text| !text.is_empty()) {
             None => Ok(None),
             Some(text) => {
                 let token = Token::parse(&text.to_string_lossy());
-                token.map(Some).map_err(|why| format!("invalid QUORATE_TOKEN: {why}"))
+                token.map(Some).map_err(|reason| format!("invalid QUORATE_TOKEN: {reason}"))
             }
         }
     }

@@ -22,7 +22,7 @@ use tower::ServiceExt;
 
 use crate::config::ClientConfig;
 use crate::endpoint::Endpoint;
-use crate::error::FailureKind;
+use crate::error::AttemptErrorKind;
 
 /// The sending handle of one connection. If it is dropped, the connection closes after the current answer.
 pub(crate) type Sender = SendRequest<Full<Bytes>>;
@@ -67,7 +67,7 @@ impl Connections {
     pub(crate) async fn send(
         &self,
         mut request: Request<Full<Bytes>>,
-    ) -> Result<(Response<Incoming>, Sender), FailureKind> {
+    ) -> Result<(Response<Incoming>, Sender), AttemptErrorKind> {
         request.headers_mut().insert(HOST, self.host.clone());
         // Try the idle connections in turn, because the node may have closed some. Never resend a request that was partly written.
         while let Some(mut sender) = self.take_idle() {
@@ -122,28 +122,28 @@ impl Connections {
 }
 
 /// Classifies an error that occurred while connecting. No request was sent.
-fn unreachable(error: &(dyn Error + 'static)) -> FailureKind {
+fn unreachable(error: &(dyn Error + 'static)) -> AttemptErrorKind {
     if let Some(TlsFailure { reason, .. }) = tls_failure(error) {
-        return FailureKind::Unreachable(reason);
+        return AttemptErrorKind::Unreachable(reason);
     }
     match causes(error).find_map(|cause| cause.downcast_ref()).map(io::Error::kind) {
-        Some(io::ErrorKind::ConnectionRefused) => FailureKind::NoListener,
-        Some(io::ErrorKind::TimedOut) => FailureKind::Unreachable("no connection in time".to_owned()),
-        Some(_) | None => FailureKind::Unreachable(deepest(error)),
+        Some(io::ErrorKind::ConnectionRefused) => AttemptErrorKind::ConnectionRefused,
+        Some(io::ErrorKind::TimedOut) => AttemptErrorKind::Unreachable("no connection in time".to_owned()),
+        Some(_) | None => AttemptErrorKind::Unreachable(root_cause(error)),
     }
 }
 
 /// Classifies an error on an established connection. The request may have arrived, unless the node refused the client's certificate.
-fn broken(error: &hyper::Error) -> FailureKind {
+fn broken(error: &hyper::Error) -> AttemptErrorKind {
     match tls_failure(error) {
-        Some(TlsFailure { reason, refused: true }) => FailureKind::Unreachable(reason),
-        Some(TlsFailure { reason, refused: false }) => FailureKind::Broken(reason),
-        None => FailureKind::Broken(deepest(error)),
+        Some(TlsFailure { reason, refused: true }) => AttemptErrorKind::Unreachable(reason),
+        Some(TlsFailure { reason, refused: false }) => AttemptErrorKind::ConnectionLost(reason),
+        None => AttemptErrorKind::ConnectionLost(root_cause(error)),
     }
 }
 
 /// The message of the innermost cause. The outer errors only say that the request failed.
-pub(crate) fn deepest(error: &(dyn Error + 'static)) -> String {
+pub(crate) fn root_cause(error: &(dyn Error + 'static)) -> String {
     causes(error).last().unwrap_or(error).to_string()
 }
 

@@ -12,8 +12,8 @@ use quorate_api::problem::{Problem, ProblemCode, WasApplied};
 use tokio::sync::{Semaphore, mpsc, oneshot};
 
 use crate::client::{Attempts, Client, unlogged_rejection};
-use crate::error::{ClientError, Failure, FailureKind};
-use crate::http::{Call, RawAnswer, is_transient};
+use crate::error::{AttemptError, AttemptErrorKind, ClientError};
+use crate::http::{Operation, RawResponse, is_transient};
 use crate::operations::{call, random_key};
 
 /// The maximum number of creations and proposals in one batch request.
@@ -42,7 +42,7 @@ impl Client {
                 batch.give_up(&error);
             }
         }
-        Ok(batch.lines.into_iter().map(Line::into_answer).collect())
+        Ok(batch.lines.into_iter().map(Line::into_response).collect())
     }
 
     /// Sends the pending lines of `batch` in one request, and records the response.
@@ -52,25 +52,26 @@ impl Client {
         attempts.unknown = false;
         let result = self.send_with_retry(&call, attempts).await;
         let parsed = result.and_then(|mut response| {
-            let (answers, end) = parse(&mut response, sent).map_err(|detail| ClientError::Malformed {
-                endpoint: response.endpoint.clone(),
-                detail,
-                applied: WasApplied::Unknown,
-            })?;
-            Ok((response.endpoint, answers, end))
+            let (responses, end) =
+                parse(&mut response, sent).map_err(|detail| ClientError::InvalidResponse {
+                    endpoint: response.endpoint.clone(),
+                    detail,
+                    applied: WasApplied::Unknown,
+                })?;
+            Ok((response.endpoint, responses, end))
         });
         let unknown =
             attempts.unknown || parsed.as_ref().is_err_and(|error| error.applied() != WasApplied::No);
         batch.pending().for_each(|line| line.unknown |= unknown);
-        let (endpoint, answers, end) = parsed?;
-        if answers.iter().any(|answer| matches!(answer, BatchAnswer::Outcome(_))) {
+        let (endpoint, responses, end) = parsed?;
+        if responses.iter().any(|response| matches!(response, BatchAnswer::Outcome(_))) {
             attempts.on_progress();
         }
-        batch.has_response |= !answers.is_empty();
-        let end = end.map(|kind| Failure { endpoint: endpoint.clone(), kind });
-        let line_failure = batch.record(answers, end.as_ref()).map(|kind| Failure { endpoint, kind });
+        batch.has_response |= !responses.is_empty();
+        let end = end.map(|kind| AttemptError { endpoint: endpoint.clone(), kind });
+        let line_failure = batch.record(responses, end.as_ref()).map(|kind| AttemptError { endpoint, kind });
         match end.or(line_failure) {
-            Some(Failure { endpoint, kind: FailureKind::Problem(status, problem) })
+            Some(AttemptError { endpoint, kind: AttemptErrorKind::Problem(status, problem) })
                 if !is_transient(&problem) =>
             {
                 return Err(ClientError::Refused { endpoint, status, problem });
@@ -84,7 +85,7 @@ impl Client {
     /// Gathers proposals that are sent at the same time into few requests. This is several times as fast as single requests.
     pub fn pipeline(&self) -> Pipeline {
         let (lines, waiting) = mpsc::channel(MAX_BATCH_LEN);
-        tokio::spawn(gather(self.clone(), waiting));
+        tokio::spawn(run_pipeline(self.clone(), waiting));
         Pipeline { lines }
     }
 }
@@ -107,7 +108,7 @@ struct Line<'a> {
     /// Whether an attempt may have been applied without its outcome being known.
     unknown: bool,
     /// The latest outcome or error. Invariant: it is set unless the line is pending.
-    answer: Option<BatchAnswer>,
+    response: Option<BatchAnswer>,
 }
 
 impl<'a> Batch<'a> {
@@ -116,13 +117,13 @@ impl<'a> Batch<'a> {
     }
 
     /// The request with the pending lines.
-    fn call(&mut self) -> Call {
+    fn call(&mut self) -> Operation {
         let mut body = Vec::new();
         self.pending().for_each(|line| body.extend_from_slice(&line.json));
-        Call {
+        Operation {
             content_type: "application/x-ndjson",
             body: Bytes::from(body),
-            repeatable: self.pending().all(|line| line.has_id),
+            idempotent: self.pending().all(|line| line.has_id),
             age: Some(Duration::ZERO),
             is_batch: true,
             ..call(Method::POST, "/v1/proposals".to_owned())
@@ -130,16 +131,20 @@ impl<'a> Batch<'a> {
     }
 
     /// Records the responses to the first pending lines; `end` applies to the others. Returns the first temporary error of a line.
-    fn record(&mut self, answers: Vec<BatchAnswer>, end: Option<&Failure>) -> Option<FailureKind> {
-        let unanswered = end.map(|failure| BatchAnswer::Problem(problem_of(failure)));
-        let answers = answers.into_iter().chain(unanswered.into_iter().cycle());
+    fn record(
+        &mut self,
+        responses: Vec<BatchAnswer>,
+        end: Option<&AttemptError>,
+    ) -> Option<AttemptErrorKind> {
+        let missing = end.map(|failure| BatchAnswer::Problem(problem_of(failure)));
+        let responses = responses.into_iter().chain(missing.into_iter().cycle());
         let mut first = None;
-        for (line, answer) in self.pending().zip(answers) {
-            line.record(answer);
+        for (line, response) in self.pending().zip(responses) {
+            line.record(response);
             if first.is_none()
                 && let Some(problem) = line.temporary_error()
             {
-                first = Some(FailureKind::Problem(problem.meaning().status, Box::new(problem.clone())));
+                first = Some(AttemptErrorKind::Problem(problem.meaning().status, Box::new(problem.clone())));
             }
         }
         if first.is_some() {
@@ -153,7 +158,7 @@ impl<'a> Batch<'a> {
         let mut decided_later = HashSet::new();
         for line in self.lines.iter_mut().rev() {
             line.pending &= !decided_later.contains(&line.instance);
-            if matches!(line.answer, Some(BatchAnswer::Outcome(_))) {
+            if matches!(line.response, Some(BatchAnswer::Outcome(_))) {
                 decided_later.insert(line.instance);
             }
         }
@@ -173,12 +178,12 @@ impl<'a> Batch<'a> {
             ClientError::NotAccepted { failures, .. } | ClientError::Unknown { failures, .. } => {
                 failures.iter().map(problem_of).find(|problem| !is_transient(problem))
             }
-            ClientError::Invalid(_) | ClientError::Malformed { .. } => {
+            ClientError::InvalidArgument(_) | ClientError::InvalidResponse { .. } => {
                 Some(Problem::new(ProblemCode::Other, error.to_string(), error.hint().unwrap_or_default()))
             }
         };
         for line in self.pending() {
-            line.answer = refusal.clone().map(BatchAnswer::Problem).or(line.answer.take());
+            line.response = refusal.clone().map(BatchAnswer::Problem).or(line.response.take());
             line.pending = false;
         }
     }
@@ -190,58 +195,61 @@ impl<'a> Line<'a> {
         let keyed = (generate_key && !has_id).then(|| Mutation { key: Some(random_key()), ..line.clone() });
         let json = serde_json::to_vec(keyed.as_ref().unwrap_or(line));
         let mut json =
-            json.map_err(|error| ClientError::Invalid(format!("a line is not valid JSON: {error}")))?;
+            json.map_err(|error| ClientError::InvalidArgument(format!("a line is not valid JSON: {error}")))?;
         json.push(b'\n');
         let (instance, has_id) = ((&*line.machine, &*line.id), has_id || generate_key);
-        Ok(Line { instance, json, has_id, pending: true, unknown: false, answer: None })
+        Ok(Line { instance, json, has_id, pending: true, unknown: false, response: None })
     }
 
-    fn record(&mut self, mut answer: BatchAnswer) {
+    fn record(&mut self, mut response: BatchAnswer) {
         if self.unknown
-            && let BatchAnswer::Outcome(Outcome::Rejected(rejection)) = &answer
+            && let BatchAnswer::Outcome(Outcome::Rejected(rejection)) = &response
             && let Some(problem) = unlogged_rejection(rejection)
         {
-            answer = BatchAnswer::Problem(problem);
+            response = BatchAnswer::Problem(problem);
         }
         self.unknown |=
-            matches!(&answer, BatchAnswer::Problem(problem) if problem.applied == WasApplied::Unknown);
-        self.answer = Some(answer);
+            matches!(&response, BatchAnswer::Problem(problem) if problem.applied == WasApplied::Unknown);
+        self.response = Some(response);
         self.pending = self.temporary_error().is_some() && (self.has_id || !self.unknown);
     }
 
     fn temporary_error(&self) -> Option<&Problem> {
-        match &self.answer {
+        match &self.response {
             Some(BatchAnswer::Problem(problem)) if is_transient(problem) => Some(problem),
             Some(_) | None => None,
         }
     }
 
-    fn into_answer(self) -> BatchAnswer {
-        match self.answer.expect("each response gives all pending lines an answer") {
+    fn into_response(self) -> BatchAnswer {
+        match self.response.expect("each response gives all pending lines an answer") {
             BatchAnswer::Problem(problem) if self.unknown && problem.applied == WasApplied::No => {
                 let detail =
                     format!("an earlier attempt may have been applied (last failure: {})", problem.detail);
                 let hint = "read the instance, or retry with the same request id".to_owned();
                 BatchAnswer::Problem(Problem { applied: WasApplied::Unknown, detail, hint, ..problem })
             }
-            answer @ (BatchAnswer::Problem(_) | BatchAnswer::Outcome(_)) => answer,
+            response @ (BatchAnswer::Problem(_) | BatchAnswer::Outcome(_)) => response,
         }
     }
 }
 
 /// Parses the response to `sent` lines. Returns the answers to the first lines and, if some are missing, the reason.
 /// Fails if a line number or the end line is wrong, because then no answer can be trusted to belong to its line.
-fn parse(response: &mut RawAnswer, sent: usize) -> Result<(Vec<BatchAnswer>, Option<FailureKind>), String> {
+fn parse(
+    response: &mut RawResponse,
+    sent: usize,
+) -> Result<(Vec<BatchAnswer>, Option<AttemptErrorKind>), String> {
     if response.status != 200 {
         return Err(format!("status {}", response.status));
     }
-    let mut answers = Vec::with_capacity(sent);
+    let mut responses = Vec::with_capacity(sent);
     // A last line without a line break was cut.
     for text in response.body.split_inclusive(|byte| *byte == b'\n').filter(|text| text.ends_with(b"\n")) {
-        let count = answers.len() as u64;
+        let count = responses.len() as u64;
         let error = match serde_json::from_slice(text) {
-            Ok(LineResponse { line, answer }) if line == count + 1 && answers.len() < sent => {
-                answers.push(answer);
+            Ok(LineResponse { line, answer: response }) if line == count + 1 && responses.len() < sent => {
+                responses.push(response);
                 continue;
             }
             Ok(LineResponse { line, .. }) => {
@@ -252,22 +260,24 @@ fn parse(response: &mut RawAnswer, sent: usize) -> Result<(Vec<BatchAnswer>, Opt
         let end: BatchEnd = serde_json::from_slice(text).map_err(|_| error.to_string())?;
         return match end.error {
             _ if end.responses != count => Err(format!("{count} of {} responses arrived", end.responses)),
-            _ if answers.len() == sent => Ok((answers, None)),
+            _ if responses.len() == sent => Ok((responses, None)),
             Some(problem) => {
-                Ok((answers, Some(FailureKind::Problem(problem.meaning().status, Box::new(problem)))))
+                Ok((responses, Some(AttemptErrorKind::Problem(problem.meaning().status, Box::new(problem)))))
             }
             None => Err(format!("{count} responses to {sent} lines")),
         };
     }
-    let cut =
-        response.cut.take().unwrap_or_else(|| FailureKind::Broken("the response has no end line".to_owned()));
-    let cut = (answers.len() < sent).then_some(cut);
-    Ok((answers, cut))
+    let truncated = response
+        .truncated
+        .take()
+        .unwrap_or_else(|| AttemptErrorKind::ConnectionLost("the response has no end line".to_owned()));
+    let truncated = (responses.len() < sent).then_some(truncated);
+    Ok((responses, truncated))
 }
 
 /// The error of a line whose request has failed.
-fn problem_of(failure: &Failure) -> Problem {
-    if let FailureKind::Problem(_, problem) = &failure.kind {
+fn problem_of(failure: &AttemptError) -> Problem {
+    if let AttemptErrorKind::Problem(_, problem) = &failure.kind {
         return (**problem).clone();
     }
     let hint = "read the instance, or retry with the same request id";
@@ -277,10 +287,10 @@ fn problem_of(failure: &Failure) -> Problem {
 /// Combines concurrent proposals into batches; see [`Client::pipeline`]. A clone is cheap. The background task ends when all clones are dropped.
 #[derive(Clone, Debug)]
 pub struct Pipeline {
-    lines: mpsc::Sender<Waiting>,
+    lines: mpsc::Sender<Submission>,
 }
 
-type Waiting = (Mutation, oneshot::Sender<Result<Outcome, ClientError>>);
+type Submission = (Mutation, oneshot::Sender<Result<Outcome, ClientError>>);
 
 impl Pipeline {
     /// Sends a creation or a proposal and waits for its answer. To keep the order of proposals to one instance, await each before the next.
@@ -288,37 +298,37 @@ impl Pipeline {
     /// # Errors
     /// See [`ClientError`]. A rejection is an answer and not an error.
     pub async fn submit(&self, line: Mutation) -> Result<Outcome, ClientError> {
-        let (sender, answer) = oneshot::channel();
+        let (sender, response) = oneshot::channel();
         let ended = || ClientError::NotAccepted { attempts: 0, failures: Vec::new() };
         self.lines.send((line, sender)).await.map_err(|_| ended())?;
-        answer.await.map_err(|_| ClientError::Unknown { attempts: 1, failures: Vec::new() })?
+        response.await.map_err(|_| ClientError::Unknown { attempts: 1, failures: Vec::new() })?
     }
 }
 
 /// The task of a pipeline: sends the queued proposals as one batch whenever fewer than `MAX_REQUESTS` requests are in flight.
-async fn gather(client: Client, mut waiting: mpsc::Receiver<Waiting>) {
-    let places = Arc::new(Semaphore::new(MAX_REQUESTS));
+async fn run_pipeline(client: Client, mut waiting: mpsc::Receiver<Submission>) {
+    let permits = Arc::new(Semaphore::new(MAX_REQUESTS));
     loop {
-        let mut gathered = Vec::new();
-        if waiting.recv_many(&mut gathered, MAX_BATCH_LEN).await == 0 {
+        let mut batch = Vec::new();
+        if waiting.recv_many(&mut batch, MAX_BATCH_LEN).await == 0 {
             return;
         }
-        let Ok(place) = Arc::clone(&places).acquire_owned().await else { return };
+        let Ok(permit) = Arc::clone(&permits).acquire_owned().await else { return };
         // More proposals may have arrived while this task waited for a free request slot. Add them to the same batch.
-        while gathered.len() < MAX_BATCH_LEN
+        while batch.len() < MAX_BATCH_LEN
             && let Ok(more) = waiting.try_recv()
         {
-            gathered.push(more);
+            batch.push(more);
         }
         let client = client.clone();
         tokio::spawn(async move {
-            let (lines, senders): (Vec<_>, Vec<_>) = gathered.into_iter().unzip();
-            let answers = client.propose_all(&lines).await;
-            drop(place);
-            match answers {
-                Ok(answers) => {
-                    for (answer, sender) in answers.into_iter().zip(senders) {
-                        let _ = sender.send(match answer {
+            let (lines, senders): (Vec<_>, Vec<_>) = batch.into_iter().unzip();
+            let responses = client.propose_all(&lines).await;
+            drop(permit);
+            match responses {
+                Ok(responses) => {
+                    for (response, sender) in responses.into_iter().zip(senders) {
+                        let _ = sender.send(match response {
                             BatchAnswer::Outcome(outcome) => Ok(outcome),
                             BatchAnswer::Problem(problem) => Err(problem.into()),
                         });
@@ -338,7 +348,7 @@ impl From<Problem> for ClientError {
         if !is_transient(&problem) {
             return ClientError::Refused { endpoint, status, problem };
         }
-        let failure = Failure { endpoint, kind: FailureKind::Problem(status, problem) };
+        let failure = AttemptError { endpoint, kind: AttemptErrorKind::Problem(status, problem) };
         let (attempts, is_unknown) = (1, failure.applied() != WasApplied::No);
         let failures = vec![failure];
         match is_unknown {

@@ -31,10 +31,10 @@ use quorate_api::transaction::{Transaction, TransactionOutcome};
 use quorate_api::webhooks::{SetWebhook, WebhookChanged, WebhookList};
 use serde::Serialize;
 
-use crate::auth::signing::{SignedPropose, SigningKey};
+use crate::auth::signing::{SignedProposal, SigningKey};
 use crate::client::{Client, read};
 use crate::error::ClientError;
-use crate::http::Call;
+use crate::http::Operation;
 use crate::retry::policy::random_id;
 
 /// The id of a write. If the same write is sent again with the same id, it is applied once, and the client gets the first answer again.
@@ -120,7 +120,7 @@ impl Client {
         };
         let path = format!("/v1/machines/{}", encode(machine));
         let body = Bytes::from(text);
-        let call = Call { content_type, body, repeatable: true, ..call(Method::PUT, path) };
+        let call = Operation { content_type, body, idempotent: true, ..call(Method::PUT, path) };
         self.call(&call).await
     }
 
@@ -187,7 +187,7 @@ impl Client {
     /// See [`ClientError`]. A rejection is an answer and not an error.
     pub async fn propose_signed(
         &self,
-        signed: &SignedPropose,
+        signed: &SignedProposal,
         options: &WriteOptions,
     ) -> Result<Answer, ClientError> {
         let path = proposals_path(&signed.machine, &signed.id, options);
@@ -195,7 +195,7 @@ impl Client {
         let mut call = write(path, &(), &unnamed)?;
         call.headers.push(header(QUORATE_SIGNATURE, "signature", &signed.signature)?);
         let body = Bytes::from(signed.text.clone());
-        self.call(&Call { body, repeatable: true, age: Some(options.age), ..call }).await
+        self.call(&Operation { body, idempotent: true, age: Some(options.age), ..call }).await
     }
 
     /// `GET /v1/machines/{machine}/instances/{id}`: reads one instance.
@@ -248,7 +248,7 @@ impl Client {
             let wait = (!left.is_zero()).then(|| format!("{}ms", left.as_millis().max(1)));
             let query = [("wait", wait), ("after", after.map(|after: u64| after.to_string()))];
             let path = with_query(format!("/v1/machines/{}/take", encode(machine)), &query);
-            let call = Call { wait: left, ..write(path, take, &options)? };
+            let call = Operation { wait: left, ..write(path, take, &options)? };
             let mut attempts = self.begin_call();
             attempts.unknown = unknown;
             let outcome = read(&call, &self.send_with_retry(&call, &mut attempts).await?)?;
@@ -287,7 +287,7 @@ impl Client {
         let (reason, force) = (force.map(str::to_owned), force.map(|_| "true".to_owned()));
         let path = with_query(instance_path(machine, id), &[("force", force), ("reason", reason)]);
         let call = self.write(path, &(), options)?;
-        self.call(&Call { method: Method::DELETE, body: Bytes::new(), ..call }).await
+        self.call(&Operation { method: Method::DELETE, body: Bytes::new(), ..call }).await
     }
 
     /// `DELETE /v1/machines/{machine}`: deletes a machine without instances.
@@ -300,7 +300,7 @@ impl Client {
         options: &WriteOptions,
     ) -> Result<Deletion<DeletedMachine>, ClientError> {
         let call = self.write(format!("/v1/machines/{}", encode(machine)), &(), options)?;
-        self.call(&Call { method: Method::DELETE, body: Bytes::new(), ..call }).await
+        self.call(&Operation { method: Method::DELETE, body: Bytes::new(), ..call }).await
     }
 
     /// `GET /v1/machines/{machine}/migration`: the states to which a migration would move the instances of older versions.
@@ -322,7 +322,7 @@ impl Client {
         cursor: Option<String>,
     ) -> Result<MigrationBatch, ClientError> {
         let path = with_query(format!("/v1/machines/{}/migration", encode(machine)), &[("cursor", cursor)]);
-        self.call(&Call { repeatable: true, ..call(Method::POST, path) }).await
+        self.call(&Operation { idempotent: true, ..call(Method::POST, path) }).await
     }
 
     /// `GET /v1/machines/{machine}/diagram`: a picture with the number of instances in each state. `format`: `text`, `svg` or `mermaid`.
@@ -338,7 +338,7 @@ impl Client {
         let query =
             [("format", Some(format.to_owned())), ("version", version.map(|version| version.to_string()))];
         let path = with_query(format!("/v1/machines/{}/diagram", encode(machine)), &query);
-        Ok(String::from_utf8_lossy(&self.answer(&call(Method::GET, path)).await?.body).into_owned())
+        Ok(String::from_utf8_lossy(&self.response(&call(Method::GET, path)).await?.body).into_owned())
     }
 
     /// `GET /v1/machines/{machine}/count`: the number of instances in each state.
@@ -374,7 +374,7 @@ impl Client {
     pub async fn open_session(&self, session: u128) -> Result<SessionOpened, ClientError> {
         let body = json(&OpenSession { id: format_session(session) })?;
         let path = "/v1/sessions".to_owned();
-        let call = Call { body, repeatable: true, ..call(Method::POST, path) };
+        let call = Operation { body, idempotent: true, ..call(Method::POST, path) };
         self.call(&call).await
     }
 
@@ -392,7 +392,7 @@ impl Client {
     /// # Errors
     /// See [`ClientError`].
     pub async fn config(&self) -> Result<NodeConfig, ClientError> {
-        self.call(&Call { takes_timeout: false, ..call(Method::GET, "/v1/config".to_owned()) }).await
+        self.call(&Operation { takes_timeout: false, ..call(Method::GET, "/v1/config".to_owned()) }).await
     }
 
     /// `GET /metrics`: the metrics of the node, as text for Prometheus.
@@ -400,8 +400,8 @@ impl Client {
     /// # Errors
     /// See [`ClientError`].
     pub async fn metrics(&self) -> Result<String, ClientError> {
-        let call = Call { takes_timeout: false, ..call(Method::GET, "/metrics".to_owned()) };
-        Ok(String::from_utf8_lossy(&self.answer(&call).await?.body).into_owned())
+        let call = Operation { takes_timeout: false, ..call(Method::GET, "/metrics".to_owned()) };
+        Ok(String::from_utf8_lossy(&self.response(&call).await?.body).into_owned())
     }
 
     /// `POST /v1/cluster/transfer`: transfers the leadership. If `to` is given, the call is idempotent and the client retries it after a failure.
@@ -411,7 +411,7 @@ impl Client {
     pub async fn transfer(&self, to: Option<u64>) -> Result<LeaderIs, ClientError> {
         let path = "/v1/cluster/transfer".to_owned();
         let call =
-            Call { body: json(&Transfer { to })?, repeatable: to.is_some(), ..call(Method::POST, path) };
+            Operation { body: json(&Transfer { to })?, idempotent: to.is_some(), ..call(Method::POST, path) };
         self.change(&call).await
     }
 
@@ -422,7 +422,7 @@ impl Client {
     /// See [`ClientError`].
     pub async fn add_member(&self, add: &AddMember) -> Result<MemberAdded, ClientError> {
         let path = "/v1/cluster/members".to_owned();
-        let call = Call { body: json(add)?, repeatable: add.id.is_some(), ..call(Method::POST, path) };
+        let call = Operation { body: json(add)?, idempotent: add.id.is_some(), ..call(Method::POST, path) };
         self.change(&call).await
     }
 
@@ -433,7 +433,7 @@ impl Client {
     /// See [`ClientError`].
     pub async fn promote_member(&self, node: u64) -> Result<MemberChanged, ClientError> {
         let path = format!("/v1/cluster/members/{node}/promote");
-        let call = Call { repeatable: true, ..call(Method::POST, path) };
+        let call = Operation { idempotent: true, ..call(Method::POST, path) };
         self.change(&call).await
     }
 
@@ -463,7 +463,7 @@ impl Client {
         add: &AddPrincipal,
     ) -> Result<PrincipalChanged, ClientError> {
         let path = format!("/v1/principals/{}", encode(name));
-        self.call(&Call { body: json(add)?, repeatable: true, ..call(Method::PUT, path) }).await
+        self.call(&Operation { body: json(add)?, idempotent: true, ..call(Method::PUT, path) }).await
     }
 
     /// `DELETE /v1/principals/{name}`: revokes a principal.
@@ -473,7 +473,7 @@ impl Client {
     pub async fn revoke_principal(&self, name: &str) -> Result<PrincipalChanged, ClientError> {
         let path = format!("/v1/principals/{}", encode(name));
         let once = WriteOptions { request_id: Some(RequestId::random()), ..WriteOptions::default() };
-        self.call(&Call { method: Method::DELETE, ..write(path, &(), &once)? }).await
+        self.call(&Operation { method: Method::DELETE, ..write(path, &(), &once)? }).await
     }
 
     /// `PUT /v1/principals/{name}/key`: registers the public key of a principal. On success, this method stores the cluster id in the `key` argument,
@@ -487,7 +487,7 @@ impl Client {
         let path = format!("/v1/principals/{}/key", encode(key.name()));
         let body = json(&AddKey { public_key: key.public_key() })?;
         let changed: PrincipalChanged =
-            self.call(&Call { body, repeatable: true, ..call(Method::PUT, path) }).await?;
+            self.call(&Operation { body, idempotent: true, ..call(Method::PUT, path) }).await?;
         key.set_cluster(changed.cluster.clone());
         Ok(changed)
     }
@@ -498,7 +498,7 @@ impl Client {
     /// See [`ClientError`].
     pub async fn revoke_key(&self, name: &str) -> Result<PrincipalChanged, ClientError> {
         let path = format!("/v1/principals/{}/key", encode(name));
-        self.call(&Call { repeatable: true, ..call(Method::DELETE, path) }).await
+        self.call(&Operation { idempotent: true, ..call(Method::DELETE, path) }).await
     }
 
     /// `GET /v1/webhooks`: all webhooks with their positions and errors.
@@ -515,7 +515,7 @@ impl Client {
     /// See [`ClientError`].
     pub async fn set_webhook(&self, name: &str, set: &SetWebhook) -> Result<WebhookChanged, ClientError> {
         let path = format!("/v1/webhooks/{}", encode(name));
-        self.call(&Call { body: json(set)?, repeatable: true, ..call(Method::PUT, path) }).await
+        self.call(&Operation { body: json(set)?, idempotent: true, ..call(Method::PUT, path) }).await
     }
 
     /// `DELETE /v1/webhooks/{name}`: deletes a webhook.
@@ -532,7 +532,7 @@ impl Client {
     /// See [`ClientError`].
     pub async fn live(&self) -> Result<Health, ClientError> {
         let path = "/livez?verbose=true".to_owned();
-        self.call(&Call { takes_timeout: false, ..call(Method::GET, path) }).await
+        self.call(&Operation { takes_timeout: false, ..call(Method::GET, path) }).await
     }
 
     /// `GET /readyz`: the results of the readiness checks. If the node is not ready, the error is `NotAccepted`.
@@ -541,7 +541,7 @@ impl Client {
     /// See [`ClientError`].
     pub async fn ready(&self) -> Result<Health, ClientError> {
         let path = "/readyz?verbose=true".to_owned();
-        self.call(&Call { takes_timeout: false, ..call(Method::GET, path) }).await
+        self.call(&Operation { takes_timeout: false, ..call(Method::GET, path) }).await
     }
 
     /// Builds a write, with a generated key if it needs one.
@@ -550,7 +550,7 @@ impl Client {
         path: String,
         body: &T,
         options: &WriteOptions,
-    ) -> Result<Call, ClientError> {
+    ) -> Result<Operation, ClientError> {
         write(path, body, &self.with_key(options))
     }
 
@@ -563,26 +563,26 @@ impl Client {
 }
 
 /// The call `GET /v1/cluster`. It sends no `?timeout=`, because on this route that parameter sets how long the node waits for its peers.
-pub(crate) fn status_call() -> Call {
-    Call { takes_timeout: false, ..call(Method::GET, "/v1/cluster".to_owned()) }
+pub(crate) fn status_call() -> Operation {
+    Operation { takes_timeout: false, ..call(Method::GET, "/v1/cluster".to_owned()) }
 }
 
 /// Builds the HTTP request that downloads a backup: `GET /v1/backup`.
-pub(crate) fn backup_call() -> Call {
-    Call { takes_timeout: false, ..call(Method::GET, "/v1/backup".to_owned()) }
+pub(crate) fn backup_call() -> Operation {
+    Operation { takes_timeout: false, ..call(Method::GET, "/v1/backup".to_owned()) }
 }
 
 /// A call without a body.
-pub(crate) fn call(method: Method, path: String) -> Call {
-    let repeatable = method == Method::GET;
-    Call {
+pub(crate) fn call(method: Method, path: String) -> Operation {
+    let idempotent = method == Method::GET;
+    Operation {
         method,
         path,
         content_type: "application/json",
         headers: Vec::new(),
         body: Bytes::new(),
         age: None,
-        repeatable,
+        idempotent,
         takes_timeout: true,
         is_batch: false,
         wait: Duration::ZERO,
@@ -590,15 +590,16 @@ pub(crate) fn call(method: Method, path: String) -> Call {
 }
 
 /// Builds a POST call with the headers for `options`. The call is safe to retry if it has a request id.
-fn write<T: Serialize>(path: String, body: &T, options: &WriteOptions) -> Result<Call, ClientError> {
+fn write<T: Serialize>(path: String, body: &T, options: &WriteOptions) -> Result<Operation, ClientError> {
     let mut headers = Vec::new();
     match &options.request_id {
         Some(RequestId::Key(key)) => {
-            check_key(key).map_err(|why| ClientError::Invalid(format!("invalid key {key:?}: {why}")))?;
+            check_key(key)
+                .map_err(|reason| ClientError::InvalidArgument(format!("invalid key {key:?}: {reason}")))?;
             headers.push(header(IDEMPOTENCY_KEY, "key", key)?);
         }
-        Some(RequestId::Session(place)) => {
-            headers.push(header(QUORATE_REQUEST, "session request", &place.to_string())?);
+        Some(RequestId::Session(permit)) => {
+            headers.push(header(QUORATE_REQUEST, "session request", &permit.to_string())?);
         }
         None => {}
     }
@@ -610,22 +611,25 @@ fn write<T: Serialize>(path: String, body: &T, options: &WriteOptions) -> Result
     for (name, what, text) in texts {
         headers.extend(text.as_ref().map(|text| header(name, what, text)).transpose()?);
     }
-    let repeatable = options.request_id.is_some();
+    let idempotent = options.request_id.is_some();
     let age = matches!(options.request_id, Some(RequestId::Key(_))).then_some(options.age);
-    Ok(Call { age, headers, body: json(body)?, repeatable, ..call(Method::POST, path) })
+    Ok(Operation { age, headers, body: json(body)?, idempotent, ..call(Method::POST, path) })
 }
 
 /// Builds an HTTP header. `what` is a user-friendly name of the value, for the error message if the value is invalid.
 fn header(name: &'static str, what: &str, value: &str) -> Result<(HeaderName, HeaderValue), ClientError> {
     let value = HeaderValue::from_str(value).map_err(|_| {
-        ClientError::Invalid(format!("invalid {what} {value:?}: use ASCII letters, digits and punctuation"))
+        ClientError::InvalidArgument(format!(
+            "invalid {what} {value:?}: use ASCII letters, digits and punctuation"
+        ))
     })?;
     Ok((HeaderName::from_static(name), value))
 }
 
 fn json<T: Serialize>(value: &T) -> Result<Bytes, ClientError> {
     let mut body = Vec::with_capacity(BODY_BYTES_ORDINARY);
-    serde_json::to_writer(&mut body, value).map_err(|error| ClientError::Invalid(error.to_string()))?;
+    serde_json::to_writer(&mut body, value)
+        .map_err(|error| ClientError::InvalidArgument(error.to_string()))?;
     Ok(Bytes::from(body))
 }
 

@@ -11,8 +11,8 @@ use quorate_api::problem::{Problem, ProblemCode, WasApplied};
 use serde::Deserialize;
 
 use crate::client::Client;
-use crate::error::{ClientError, Failure, FailureKind};
-use crate::http::Call;
+use crate::error::{AttemptError, AttemptErrorKind, ClientError};
+use crate::http::Operation;
 use crate::operations::{call, with_query};
 use crate::retry::policy::Jitter;
 
@@ -83,7 +83,7 @@ impl Watch {
                 continue;
             };
             // A healthy node sends its feed position periodically, so a timeout means that the client must reconnect.
-            match tokio::time::timeout(PATIENCE, body.frame()).await {
+            match tokio::time::timeout(IDLE_TIMEOUT, body.frame()).await {
                 Ok(Some(Ok(frame))) => {
                     let endpoint = endpoint.clone();
                     self.text.extend_from_slice(&frame.into_data().unwrap_or_default());
@@ -114,7 +114,7 @@ impl Watch {
                 Some(Err(error)) if self.ready.is_empty() => {
                     self.open = None;
                     let (endpoint, detail) = (endpoint.to_owned(), format!("invalid event: {error}"));
-                    return Err(ClientError::Malformed { endpoint, detail, applied: WasApplied::No });
+                    return Err(ClientError::InvalidResponse { endpoint, detail, applied: WasApplied::No });
                 }
                 // Close the connection. The events already parsed are delivered first. Then the client reconnects and resumes from its last position
                 // in the change feed.
@@ -134,7 +134,7 @@ impl Watch {
         let from = self.position.map(|position| position.to_string());
         let query = [("machine", machine), ("id", id), ("state", state), ("from", from)];
         let path = with_query("/v1/watch".to_owned(), &query);
-        let call = Call { takes_timeout: false, ..call(Method::GET, path) };
+        let call = Operation { takes_timeout: false, ..call(Method::GET, path) };
         let mut failures = Vec::new();
         let since = *self.connecting_since.get_or_insert_with(Instant::now);
         let mut endpoints = self.client.endpoints_from("");
@@ -145,19 +145,19 @@ impl Watch {
             tokio::time::sleep(Jitter::from_entropy().up_to(delay)).await;
         }
         for endpoint in endpoints {
-            let kind = match self.client.exchange().open(&endpoint, &call, PATIENCE).await {
+            let kind = match self.client.transport().open(&endpoint, &call, IDLE_TIMEOUT).await {
                 Ok(body) => {
                     (self.open, self.failed_rounds) = (Some((endpoint.authority().to_owned(), body)), 0);
                     (self.previous, self.connecting_since) = (Some(endpoint.authority().to_owned()), None);
                     return Ok(());
                 }
-                Err(FailureKind::Problem(status @ 400..=428, problem)) => {
+                Err(AttemptErrorKind::Problem(status @ 400..=428, problem)) => {
                     let endpoint = endpoint.authority().to_owned();
                     return Err(ClientError::Refused { endpoint, status, problem });
                 }
                 Err(kind) => kind,
             };
-            Failure { endpoint: endpoint.authority().to_owned(), kind }.add_to(&mut failures);
+            AttemptError { endpoint: endpoint.authority().to_owned(), kind }.add_to(&mut failures);
         }
         self.failed_rounds += 1;
         // Without a position, a later connection would silently miss the events that occur meanwhile, so fail at once.
@@ -174,4 +174,4 @@ impl Watch {
 }
 
 /// The idle timeout of the change feed: after this time without a byte, the client gives up the connection.
-const PATIENCE: Duration = Duration::from_secs(12);
+const IDLE_TIMEOUT: Duration = Duration::from_secs(12);

@@ -18,7 +18,7 @@ pub struct BreakerPolicy {
     /// The number of failures in a row that opens the breaker. At least 1.
     pub max_failures: u32,
     /// How long the circuit breaker stays open the first time. This duration doubles each time the breaker opens again, until a call succeeds.
-    pub open_time_base: Duration,
+    pub base_open_time: Duration,
     /// The maximum time for which the breaker stays open.
     pub max_open_time: Duration,
 }
@@ -27,7 +27,7 @@ impl Default for BreakerPolicy {
     fn default() -> BreakerPolicy {
         BreakerPolicy {
             max_failures: 3,
-            open_time_base: Duration::from_millis(500),
+            base_open_time: Duration::from_millis(500),
             max_open_time: Duration::from_secs(5),
         }
     }
@@ -51,7 +51,7 @@ pub struct Breaker {
     policy: BreakerPolicy,
     state: BreakerState,
     /// Failures since the last success.
-    failures_in_a_row: u32,
+    consecutive_failures: u32,
     /// How often the breaker has opened since the last success. Invariant: 0 if and only if the state is `Closed`.
     openings: u32,
     /// In the state `Open`: the time from which a probe call is allowed. In `HalfOpen`: the time after which the probe counts as lost.
@@ -64,7 +64,7 @@ impl Breaker {
         Breaker {
             policy,
             state: BreakerState::Closed,
-            failures_in_a_row: 0,
+            consecutive_failures: 0,
             openings: 0,
             until: Duration::ZERO,
         }
@@ -100,15 +100,15 @@ impl Breaker {
     /// Closes the circuit breaker, because the endpoint has answered. An error response also counts as an answer.
     pub fn on_success(&mut self) {
         self.state = BreakerState::Closed;
-        self.failures_in_a_row = 0;
+        self.consecutive_failures = 0;
         self.openings = 0;
     }
 
     /// Records that a call could not connect, lost its connection or timed out. This may open the breaker.
     pub fn on_failure(&mut self, now: Duration) {
-        self.failures_in_a_row = self.failures_in_a_row.saturating_add(1);
+        self.consecutive_failures = self.consecutive_failures.saturating_add(1);
         let opens = match self.state {
-            BreakerState::Closed => self.failures_in_a_row >= self.policy.max_failures,
+            BreakerState::Closed => self.consecutive_failures >= self.policy.max_failures,
             BreakerState::HalfOpen => true,
             // The breaker is already open, so the failed call was sent before it opened. Do not extend the open time.
             BreakerState::Open => false,
@@ -120,9 +120,9 @@ impl Breaker {
         }
     }
 
-    /// How long the breaker stays open this time: `open_time_base`, doubled for each reopening, at most `max_open_time`.
+    /// How long the breaker stays open this time: `base_open_time`, doubled for each reopening, at most `max_open_time`.
     fn open_time(&self) -> Duration {
         let doublings = self.openings.saturating_sub(1).min(16);
-        self.policy.open_time_base.saturating_mul(1 << doublings).min(self.policy.max_open_time)
+        self.policy.base_open_time.saturating_mul(1 << doublings).min(self.policy.max_open_time)
     }
 }

@@ -5,11 +5,11 @@ use std::pin::Pin;
 use std::task::Poll;
 
 use crate::endpoint::Endpoint;
-use crate::error::FailureKind;
-use crate::http::RawAnswer;
+use crate::error::AttemptErrorKind;
+use crate::http::RawResponse;
 
 /// A finished attempt of a call: the endpoint's index in the endpoint list, the endpoint, and the result.
-type Ended = (usize, Endpoint, Result<RawAnswer, FailureKind>);
+type Ended = (usize, Endpoint, Result<RawResponse, AttemptErrorKind>);
 
 type Attempt<'a> = Pin<Box<dyn Future<Output = Ended> + Send + 'a>>;
 
@@ -60,7 +60,7 @@ impl<'a> InFlight<'a> {
 
 #[cfg(test)]
 mod tests {
-    use super::{Endpoint, FailureKind, InFlight};
+    use super::{AttemptErrorKind, Endpoint, InFlight};
 
     /// Regression test: endpoint A was slow, so the client also sent the call to endpoint B. A answered just after that, and the client wrongly
     /// counted a failure for B. Only attempts that started before the answered attempt may count as failed.
@@ -68,7 +68,9 @@ mod tests {
     async fn only_earlier_attempts_are_overtaken() {
         let mut in_flight = InFlight::default();
         in_flight.push(7, std::future::pending());
-        in_flight.push(3, async { (3, Endpoint::parse("a:1").unwrap(), Err(FailureKind::NoListener)) });
+        in_flight.push(3, async {
+            (3, Endpoint::parse("a:1").unwrap(), Err(AttemptErrorKind::ConnectionRefused))
+        });
         in_flight.push(5, std::future::pending());
         assert_eq!(in_flight.next().await.0, 3);
         assert_eq!(in_flight.overtaken().collect::<Vec<_>>(), [7]);

@@ -12,7 +12,7 @@ pub struct RetryPolicy {
     pub max_attempts: u32,
     /// The upper limit for the delay before the first retry. Each delay is random, between zero and its limit (full jitter), so that clients that
     /// fail together do not all retry at the same time.
-    pub delay_base: Duration,
+    pub base_delay: Duration,
     /// The upper limit for the delay before any retry. The exponential backoff stops growing at this value.
     pub max_delay: Duration,
 }
@@ -21,7 +21,7 @@ impl Default for RetryPolicy {
     fn default() -> RetryPolicy {
         RetryPolicy {
             max_attempts: 6,
-            delay_base: Duration::from_millis(50),
+            base_delay: Duration::from_millis(50),
             max_delay: Duration::from_secs(2),
         }
     }
@@ -36,16 +36,16 @@ impl RetryPolicy {
     /// The upper bound of the backoff delay after all endpoints have failed `failed_rounds` times (1 or more).
     pub fn delay_bound(&self, failed_rounds: u32) -> Duration {
         let doublings = failed_rounds.saturating_sub(1).min(20);
-        self.delay_base.saturating_mul(1 << doublings).min(self.max_delay)
+        self.base_delay.saturating_mul(1 << doublings).min(self.max_delay)
     }
 }
 
-/// Whether a call may be sent again after a failure. If the call may have been applied, it must be `repeatable`: it only reads, is idempotent, or has a
+/// Whether a call may be sent again after a failure. If the call may have been applied, it must be `idempotent`: it only reads, is idempotent, or has a
 /// request id.
-pub fn may_repeat(applied: WasApplied, repeatable: bool) -> bool {
+pub fn may_retry(applied: WasApplied, idempotent: bool) -> bool {
     match applied {
         WasApplied::No => true,
-        WasApplied::Unknown => repeatable,
+        WasApplied::Unknown => idempotent,
         WasApplied::Yes => false,
     }
 }

@@ -9,11 +9,11 @@ use quorate_client::{Breaker, BreakerPolicy};
 fn check(script: &str, expected: &str) {
     let policy = BreakerPolicy {
         max_failures: 2,
-        open_time_base: Duration::from_millis(100),
+        base_open_time: Duration::from_millis(100),
         max_open_time: Duration::from_millis(300),
     };
     let mut breaker = Breaker::new(policy);
-    let mut told = Vec::new();
+    let mut actual = Vec::new();
     for step in script.split_whitespace() {
         let (at, what) = step.split_once(':').expect("a step is TIME:WHAT");
         let now = Duration::from_millis(at.parse().expect("a time is a number"));
@@ -24,9 +24,9 @@ fn check(script: &str, expected: &str) {
             "refused" => assert!(!breaker.enter(now), "{step} should be refused"),
             _ => panic!("unknown step {step}"),
         }
-        told.push(format!("{:?}", breaker.state()));
+        actual.push(format!("{:?}", breaker.state()));
     }
-    assert_eq!(told.join(" "), expected, "{script}");
+    assert_eq!(actual.join(" "), expected, "{script}");
 }
 
 #[test]

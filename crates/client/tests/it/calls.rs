@@ -9,12 +9,13 @@ use quorate_api::outcome::Outcome;
 use quorate_api::problem::{Problem, ProblemCode, WasApplied};
 use quorate_api::proposal::Propose;
 use quorate_client::{
-    Client, ClientConfig, ClientError, Endpoint, Failure, FailureKind, RequestId, RetryPolicy, WriteOptions,
+    AttemptError, AttemptErrorKind, Client, ClientConfig, ClientError, Endpoint, RequestId, RetryPolicy,
+    WriteOptions,
 };
 
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
-use crate::fake::{Deed, Fake, deaf_port};
+use crate::fake::{FakeServer, Step, closed_port};
 
 const COMMITTED: &str = r#"{"outcome":"committed","event":"start","from":"Init","to":"Running","revision":2,
     "version":1,"index":9,"term":1}"#;
@@ -25,7 +26,7 @@ fn problem(code: &str, applied: &str) -> String {
     format!(r#"{{"code":"{code}","detail":"because","hint":"wait","applied":"{applied}"}}"#)
 }
 
-fn client(fakes: &[&Fake]) -> Client {
+fn client(fakes: &[&FakeServer]) -> Client {
     client_of(&fakes.iter().map(|fake| fake.address).collect::<Vec<_>>())
 }
 
@@ -34,27 +35,27 @@ fn client_of(addresses: &[SocketAddr]) -> Client {
 }
 
 /// The timeout when an answer is expected. It is long, because its only purpose is to end a test that hangs.
-const BOUND: Duration = Duration::from_secs(180);
+const DEADLINE: Duration = Duration::from_secs(180);
 /// The timeout in tests where the server leaves a request unanswered. It is long enough for real answers, even on a busy machine.
-const SILENCE: Duration = Duration::from_secs(3);
+const SHORT_TIMEOUT: Duration = Duration::from_secs(3);
 
 fn config_of(addresses: &[SocketAddr]) -> ClientConfig {
     let endpoints =
         addresses.iter().map(|address| Endpoint::parse(&address.to_string()).expect("an address"));
-    let retry = RetryPolicy { max_attempts: 3, delay_base: Duration::ZERO, max_delay: Duration::ZERO };
+    let retry = RetryPolicy { max_attempts: 3, base_delay: Duration::ZERO, max_delay: Duration::ZERO };
     let mut config = ClientConfig { retry, ..ClientConfig::new(endpoints.collect()) };
-    config.request_timeout = BOUND;
-    config.max_answer_bytes = 1024;
+    config.request_timeout = DEADLINE;
+    config.max_response_bytes = 1024;
     config.generate_keys = false;
     config
 }
 
-/// Proposes once to a fake server that follows the script `deeds`. Checks the result and the number of requests.
-async fn check(deeds: Vec<Deed>, with_key: bool, expected: &str, requests: usize) {
-    let told = format!("{deeds:?}, key: {with_key}");
-    let silence = deeds.iter().any(|deed| matches!(deed, Deed::Silence));
-    let fake = Fake::start(deeds).await;
-    let request_timeout = if silence { SILENCE } else { BOUND };
+/// Proposes once to a fake server that follows the script `script`. Checks the result and the number of requests.
+async fn check(script: Vec<Step>, with_key: bool, expected: &str, requests: usize) {
+    let actual = format!("{script:?}, key: {with_key}");
+    let silence = script.iter().any(|step| matches!(step, Step::Silence));
+    let fake = FakeServer::start(script).await;
+    let request_timeout = if silence { SHORT_TIMEOUT } else { DEADLINE };
     let client = Client::new(ClientConfig { request_timeout, ..config_of(&[fake.address]) });
     let client = client.expect("endpoints are given");
     let request_id = with_key.then(|| RequestId::Key("k1".to_owned()));
@@ -62,21 +63,21 @@ async fn check(deeds: Vec<Deed>, with_key: bool, expected: &str, requests: usize
     let start = Propose { event: Some("start".to_owned()), ..Propose::default() };
     let result = client.propose("m", "a/ü", &start, &options).await;
     let word = match &result {
-        Ok(answer) => match answer.outcome {
+        Ok(response) => match response.outcome {
             Outcome::Created(_) => "created",
             Outcome::Committed(_) => "committed",
             Outcome::Ignored(_) => "ignored",
             Outcome::Rejected(_) => "rejected",
         },
-        Err(ClientError::Invalid(_)) => "invalid",
+        Err(ClientError::InvalidArgument(_)) => "invalid",
         Err(ClientError::NotAccepted { .. }) => "not accepted",
         Err(ClientError::Unknown { .. }) => "unknown",
         Err(ClientError::Refused { .. }) => "refused",
-        Err(ClientError::Malformed { .. }) => "malformed",
+        Err(ClientError::InvalidResponse { .. }) => "malformed",
     };
-    assert_eq!(word, expected, "{told}: {result:?}");
+    assert_eq!(word, expected, "{actual}: {result:?}");
     let seen = fake.seen();
-    assert_eq!(seen.len(), requests, "{told}: {seen:?}");
+    assert_eq!(seen.len(), requests, "{actual}: {seen:?}");
     for request in &seen {
         assert!(
             request.starts_with("POST /v1/machines/m/instances/a%2F%C3%BC/proposals HTTP/1.1"),
@@ -86,62 +87,62 @@ async fn check(deeds: Vec<Deed>, with_key: bool, expected: &str, requests: usize
     }
 }
 
-fn says(status: u16, body: &str) -> Deed {
-    Deed::Answer(status, body.to_owned())
+fn reply(status: u16, body: &str) -> Step {
+    Step::Reply(status, body.to_owned())
 }
 
 #[tokio::test]
 async fn an_outcome_is_an_answer_whether_yes_or_no() {
-    check(vec![says(200, COMMITTED)], true, "committed", 1).await;
-    check(vec![says(409, REJECTED)], true, "rejected", 1).await;
+    check(vec![reply(200, COMMITTED)], true, "committed", 1).await;
+    check(vec![reply(409, REJECTED)], true, "rejected", 1).await;
 }
 
 #[tokio::test]
 async fn what_was_not_accepted_is_sent_again_even_without_a_request_id() {
-    let busy = says(503, &problem("no_leader", "no"));
-    check(vec![busy.clone(), busy, says(200, COMMITTED)], false, "committed", 3).await;
-    let no_room = says(503, &problem("disk_full", "no"));
-    check(vec![no_room, says(200, COMMITTED)], false, "committed", 2).await;
-    let full = says(429, &problem("overloaded", "no"));
-    check(vec![full, says(200, COMMITTED)], false, "committed", 2).await;
+    let busy = reply(503, &problem("no_leader", "no"));
+    check(vec![busy.clone(), busy, reply(200, COMMITTED)], false, "committed", 3).await;
+    let no_room = reply(503, &problem("disk_full", "no"));
+    check(vec![no_room, reply(200, COMMITTED)], false, "committed", 2).await;
+    let full = reply(429, &problem("overloaded", "no"));
+    check(vec![full, reply(200, COMMITTED)], false, "committed", 2).await;
 }
 
 #[tokio::test]
 async fn a_lost_answer_is_sent_again_only_with_the_same_request_id() {
-    check(vec![Deed::HangUp, says(200, COMMITTED)], true, "committed", 2).await;
-    check(vec![Deed::HangUp, says(200, COMMITTED)], false, "unknown", 1).await;
+    check(vec![Step::HangUp, reply(200, COMMITTED)], true, "committed", 2).await;
+    check(vec![Step::HangUp, reply(200, COMMITTED)], false, "unknown", 1).await;
     tokio::join!(
-        check(vec![Deed::Silence, says(200, COMMITTED)], true, "committed", 2),
-        check(vec![Deed::Silence, says(200, COMMITTED)], false, "unknown", 1),
+        check(vec![Step::Silence, reply(200, COMMITTED)], true, "committed", 2),
+        check(vec![Step::Silence, reply(200, COMMITTED)], false, "unknown", 1),
     );
-    let late = says(504, &problem("timed_out", "unknown"));
-    check(vec![late.clone(), says(200, COMMITTED)], true, "committed", 2).await;
-    check(vec![late, says(200, COMMITTED)], false, "unknown", 1).await;
-    let proxy = says(502, "bad gateway");
-    check(vec![proxy, says(200, COMMITTED)], false, "unknown", 1).await;
+    let late = reply(504, &problem("timed_out", "unknown"));
+    check(vec![late.clone(), reply(200, COMMITTED)], true, "committed", 2).await;
+    check(vec![late, reply(200, COMMITTED)], false, "unknown", 1).await;
+    let proxy = reply(502, "bad gateway");
+    check(vec![proxy, reply(200, COMMITTED)], false, "unknown", 1).await;
 }
 
 #[tokio::test]
 async fn unknown_stays_unknown_when_later_attempts_are_refused() {
-    let busy = says(503, &problem("no_leader", "no"));
-    check(vec![Deed::HangUp, busy.clone(), busy], true, "unknown", 3).await;
-    check(vec![Deed::HangUp, says(400, &problem("invalid_argument", "no"))], true, "unknown", 2).await;
+    let busy = reply(503, &problem("no_leader", "no"));
+    check(vec![Step::HangUp, busy.clone(), busy], true, "unknown", 3).await;
+    check(vec![Step::HangUp, reply(400, &problem("invalid_argument", "no"))], true, "unknown", 2).await;
 }
 
 #[tokio::test]
 async fn a_final_no_is_not_repeated() {
-    check(vec![says(400, &problem("invalid_argument", "no"))], true, "refused", 1).await;
-    check(vec![says(504, &problem("request_id_expired", "yes"))], true, "refused", 1).await;
-    check(vec![says(501, &problem("not_supported", "no"))], true, "refused", 1).await;
+    check(vec![reply(400, &problem("invalid_argument", "no"))], true, "refused", 1).await;
+    check(vec![reply(504, &problem("request_id_expired", "yes"))], true, "refused", 1).await;
+    check(vec![reply(501, &problem("not_supported", "no"))], true, "refused", 1).await;
 }
 
 /// An error response can say that the call was applied. The client must not retry after such an error, because a failed retry could wrongly report
 /// "not accepted".
 #[tokio::test]
 async fn what_happened_is_told_as_applied_and_not_sent_again() {
-    let applied = says(500, &problem("internal", "yes"));
+    let applied = reply(500, &problem("internal", "yes"));
     check(vec![applied.clone(), applied.clone()], true, "refused", 1).await;
-    let fake = Fake::start(vec![Deed::HangUp, applied]).await;
+    let fake = FakeServer::start(vec![Step::HangUp, applied]).await;
     let options =
         WriteOptions { request_id: Some(RequestId::Key("k1".to_owned())), ..WriteOptions::default() };
     let start = Propose { event: Some("start".to_owned()), ..Propose::default() };
@@ -149,32 +150,32 @@ async fn what_happened_is_told_as_applied_and_not_sent_again() {
     assert_eq!(error.applied(), WasApplied::Yes, "also after an attempt of unknown applied: {error:?}");
 }
 
-/// Each `FailureKind` and each `ClientError` must report the correct `WasApplied`: not accepted, unknown or applied.
+/// Each `AttemptErrorKind` and each `ClientError` must report the correct `WasApplied`: not accepted, unknown or applied.
 #[test]
 fn every_failure_says_what_the_call_may_have_done() {
     let problem = |applied| Box::new(Problem { applied, ..Problem::new(ProblemCode::Internal, "d", "h") });
     let all = [WasApplied::No, WasApplied::Unknown, WasApplied::Yes];
     let mut kinds = vec![
-        (FailureKind::NoListener, WasApplied::No),
-        (FailureKind::Unreachable(String::new()), WasApplied::No),
-        (FailureKind::TimedOut(1), WasApplied::Unknown),
-        (FailureKind::Broken(String::new()), WasApplied::Unknown),
-        (FailureKind::AnswerTooLarge(1), WasApplied::Unknown),
-        (FailureKind::Status(502), WasApplied::Unknown),
+        (AttemptErrorKind::ConnectionRefused, WasApplied::No),
+        (AttemptErrorKind::Unreachable(String::new()), WasApplied::No),
+        (AttemptErrorKind::TimedOut(1), WasApplied::Unknown),
+        (AttemptErrorKind::ConnectionLost(String::new()), WasApplied::Unknown),
+        (AttemptErrorKind::ResponseTooLarge(1), WasApplied::Unknown),
+        (AttemptErrorKind::Status(502), WasApplied::Unknown),
     ];
-    kinds.extend(all.map(|applied| (FailureKind::Problem(500, problem(applied)), applied)));
+    kinds.extend(all.map(|applied| (AttemptErrorKind::Problem(500, problem(applied)), applied)));
     for (kind, expected) in kinds {
-        // A new `FailureKind` variant breaks this match, as a reminder to add the variant to `kinds`.
+        // A new `AttemptErrorKind` variant breaks this match, as a reminder to add the variant to `kinds`.
         match &kind {
-            FailureKind::NoListener
-            | FailureKind::Unreachable(_)
-            | FailureKind::TimedOut(_)
-            | FailureKind::Broken(_)
-            | FailureKind::AnswerTooLarge(_)
-            | FailureKind::Status(_)
-            | FailureKind::Problem(..) => {}
+            AttemptErrorKind::ConnectionRefused
+            | AttemptErrorKind::Unreachable(_)
+            | AttemptErrorKind::TimedOut(_)
+            | AttemptErrorKind::ConnectionLost(_)
+            | AttemptErrorKind::ResponseTooLarge(_)
+            | AttemptErrorKind::Status(_)
+            | AttemptErrorKind::Problem(..) => {}
         }
-        let failure = Failure { endpoint: "n:1".to_owned(), kind };
+        let failure = AttemptError { endpoint: "n:1".to_owned(), kind };
         assert_eq!(failure.applied(), expected, "{failure:?}");
         let of_call = [
             (ClientError::NotAccepted { attempts: 1, failures: vec![failure.clone()] }, WasApplied::No),
@@ -184,24 +185,24 @@ fn every_failure_says_what_the_call_may_have_done() {
             assert_eq!(error.applied(), expected, "{error:?}");
         }
     }
-    assert_eq!(ClientError::Invalid(String::new()).applied(), WasApplied::No);
+    assert_eq!(ClientError::InvalidArgument(String::new()).applied(), WasApplied::No);
     for applied in all {
         let endpoint = "n:1".to_owned();
         let refused =
             ClientError::Refused { endpoint: endpoint.clone(), status: 500, problem: problem(applied) };
-        let malformed = ClientError::Malformed { endpoint, detail: String::new(), applied };
+        let malformed = ClientError::InvalidResponse { endpoint, detail: String::new(), applied };
         assert_eq!((refused.applied(), malformed.applied()), (applied, applied));
     }
 }
 
 #[tokio::test]
 async fn an_answer_of_a_stranger_leaves_a_write_unknown_and_a_read_not() {
-    let stranger = || vec![says(200, "<html>hello</html>")];
+    let stranger = || vec![reply(200, "<html>hello</html>")];
     let start = Propose { event: Some("start".to_owned()), ..Propose::default() };
-    let fake = Fake::start(stranger()).await;
+    let fake = FakeServer::start(stranger()).await;
     let written = client(&[&fake]).propose("m", "a", &start, &WriteOptions::default()).await;
     assert_eq!(written.expect_err("it is none").applied(), WasApplied::Unknown);
-    let fake = Fake::start(stranger()).await;
+    let fake = FakeServer::start(stranger()).await;
     assert_eq!(
         client(&[&fake]).machines(None, None).await.expect_err("it is none").applied(),
         WasApplied::No
@@ -210,13 +211,13 @@ async fn an_answer_of_a_stranger_leaves_a_write_unknown_and_a_read_not() {
 
 #[tokio::test]
 async fn an_answer_of_a_stranger_is_named_and_a_huge_one_is_not_taken() {
-    check(vec![says(200, "<html>hello</html>")], false, "malformed", 1).await;
-    check(vec![says(200, &"x".repeat(5000))], false, "unknown", 1).await;
+    check(vec![reply(200, "<html>hello</html>")], false, "malformed", 1).await;
+    check(vec![reply(200, &"x".repeat(5000))], false, "unknown", 1).await;
 }
 
 #[tokio::test]
 async fn attempts_have_an_end() {
-    let busy = says(503, &problem("no_leader", "no"));
+    let busy = reply(503, &problem("no_leader", "no"));
     check(vec![busy; 9], true, "not accepted", 3).await;
 }
 
@@ -224,20 +225,21 @@ async fn attempts_have_an_end() {
 /// attempts, and the client tells the nodes how much time is left.
 #[tokio::test]
 async fn a_call_ends_when_its_own_time_is_over() {
-    let busy = says(503, &problem("no_leader", "no"));
-    for (deeds, applied) in [(vec![Deed::Silence; 9], WasApplied::Unknown), (vec![busy; 9], WasApplied::No)] {
-        let fake = Fake::start(deeds).await;
+    let busy = reply(503, &problem("no_leader", "no"));
+    for (script, applied) in [(vec![Step::Silence; 9], WasApplied::Unknown), (vec![busy; 9], WasApplied::No)]
+    {
+        let fake = FakeServer::start(script).await;
         let mut config = config_of(&[fake.address]);
-        config.call_timeout = Some(SILENCE);
+        config.call_timeout = Some(SHORT_TIMEOUT);
         config.request_timeout = Duration::from_secs(3_600);
         config.retry.max_attempts = u32::MAX;
-        config.retry.delay_base = Duration::from_secs(3_600);
+        config.retry.base_delay = Duration::from_secs(3_600);
         config.retry.max_delay = Duration::from_secs(3_600);
         let client = Client::new(config).expect("endpoints are given");
         let options = WriteOptions { request_id: Some(RequestId::random()), ..WriteOptions::default() };
         let start = Propose { event: Some("start".to_owned()), ..Propose::default() };
-        let told = tokio::time::timeout(BOUND, client.propose("m", "a", &start, &options)).await;
-        let error = told.expect("the call has an end").expect_err("nobody serves it");
+        let actual = tokio::time::timeout(DEADLINE, client.propose("m", "a", &start, &options)).await;
+        let error = actual.expect("the call has an end").expect_err("nobody serves it");
         assert_eq!(error.applied(), applied, "{error:?}");
         assert!(client.waiting().is_none(), "no call is under way");
         let request = fake.seen().remove(0);
@@ -250,11 +252,15 @@ async fn a_call_ends_when_its_own_time_is_over() {
 /// Regression test: a call with a timeout of 1 ms reported "did not answer within 0 ms".
 #[tokio::test]
 async fn the_message_of_a_timeout_never_says_zero() {
-    let fake = Fake::start(vec![Deed::Silence; 3]).await;
+    let fake = FakeServer::start(vec![Step::Silence; 3]).await;
     let client = client(&[&fake]);
     for call_timeout in [Duration::from_micros(1), Duration::from_micros(900), Duration::from_millis(20)] {
-        let error =
-            client.within(call_timeout).machines(None, None).await.expect_err("it is silent").to_string();
+        let error = client
+            .with_timeout(call_timeout)
+            .machines(None, None)
+            .await
+            .expect_err("it is silent")
+            .to_string();
         assert!(error.contains("did not answer within") || error.contains("no time left"), "{error}");
         assert!(!error.contains(" 0 ms"), "{error}");
     }
@@ -263,8 +269,8 @@ async fn the_message_of_a_timeout_never_says_zero() {
 /// Regression test: a node gave the reason why it could not serve a read, but the error showed only the timeout of the last retry.
 #[tokio::test]
 async fn a_timeout_at_the_end_does_not_hide_the_reason_that_the_node_gave() {
-    let fake = Fake::start(vec![says(503, &problem("timed_out", "no")), Deed::Silence]).await;
-    let error = client(&[&fake]).within(SILENCE).machines(None, None).await;
+    let fake = FakeServer::start(vec![reply(503, &problem("timed_out", "no")), Step::Silence]).await;
+    let error = client(&[&fake]).with_timeout(SHORT_TIMEOUT).machines(None, None).await;
     let error = error.expect_err("it has no quorum").to_string();
     assert!(!error.contains("did not answer"), "{error}");
 }
@@ -272,7 +278,7 @@ async fn a_timeout_at_the_end_does_not_hide_the_reason_that_the_node_gave() {
 /// Regression test: with three dead nodes, the error message named only one of them.
 #[tokio::test]
 async fn without_a_listener_the_failure_names_every_endpoint() {
-    let ports = [deaf_port(), deaf_port(), deaf_port()];
+    let ports = [closed_port(), closed_port(), closed_port()];
     let addresses = ports.each_ref().map(|(_, address)| *address);
     let client = client_of(&addresses);
     let [a, b, c] = addresses;
@@ -287,8 +293,8 @@ async fn without_a_listener_the_failure_names_every_endpoint() {
 
 #[tokio::test]
 async fn a_dead_endpoint_is_passed_over_at_once() {
-    let (_socket, dead) = deaf_port();
-    let alive = Fake::start(vec![says(200, r#"{"machines":[]}"#)]).await;
+    let (_socket, dead) = closed_port();
+    let alive = FakeServer::start(vec![reply(200, r#"{"machines":[]}"#)]).await;
     let list = client_of(&[dead, alive.address]).machines(None, None).await.expect("the other one answers");
     assert!(list.machines.is_empty());
 }
@@ -296,12 +302,12 @@ async fn a_dead_endpoint_is_passed_over_at_once() {
 /// A node that hangs delays a call only by `hedge_after`, and its circuit breaker opens.
 #[tokio::test]
 async fn a_silent_endpoint_is_not_waited_for_when_another_answers() {
-    let hung = Fake::start(vec![Deed::Silence; 3]).await;
-    let lives = Fake::start(vec![says(200, COMMITTED); 6]).await;
+    let hung = FakeServer::start(vec![Step::Silence; 3]).await;
+    let lives = FakeServer::start(vec![reply(200, COMMITTED); 6]).await;
     let mut config = config_of(&[hung.address, lives.address]);
     config.request_timeout = Duration::from_secs(3_600);
     config.hedge_after = Duration::from_millis(20);
-    config.breaker.open_time_base = Duration::from_secs(3_600);
+    config.breaker.base_open_time = Duration::from_secs(3_600);
     config.breaker.max_open_time = Duration::from_secs(3_600);
     let client = Client::new(config).expect("endpoints are given");
     let start = Propose { event: Some("start".to_owned()), ..Propose::default() };
@@ -319,8 +325,8 @@ async fn a_silent_endpoint_is_not_waited_for_when_another_answers() {
 /// The first endpoint has not answered and may still apply the call. So the refusal of the second endpoint does not mean "not accepted". Known bug Q03.
 #[tokio::test]
 async fn a_refusal_is_no_answer_for_an_attempt_that_is_still_open() {
-    let hung = Fake::start(vec![Deed::Silence]).await;
-    let refuses = Fake::start(vec![says(413, &problem("too_large", "no"))]).await;
+    let hung = FakeServer::start(vec![Step::Silence]).await;
+    let refuses = FakeServer::start(vec![reply(413, &problem("too_large", "no"))]).await;
     let mut config = config_of(&[hung.address, refuses.address]);
     config.hedge_after = Duration::from_millis(20);
     let client = Client::new(config).expect("endpoints are given");
@@ -340,11 +346,11 @@ async fn a_refusal_is_no_answer_for_an_attempt_that_is_still_open() {
 /// A write without a request id could be applied twice. So if its endpoint hangs, the client must report "unknown" and not try another endpoint.
 #[tokio::test]
 async fn a_call_that_may_not_be_repeated_is_sent_to_one_endpoint_only() {
-    let hung = Fake::start(vec![Deed::Silence]).await;
-    let lives = Fake::start(vec![says(200, COMMITTED)]).await;
+    let hung = FakeServer::start(vec![Step::Silence]).await;
+    let lives = FakeServer::start(vec![reply(200, COMMITTED)]).await;
     let mut config = config_of(&[hung.address, lives.address]);
     config.hedge_after = Duration::from_millis(1);
-    config.request_timeout = SILENCE;
+    config.request_timeout = SHORT_TIMEOUT;
     let start = Propose { event: Some("start".to_owned()), ..Propose::default() };
     let client = Client::new(config).expect("endpoints are given");
     let error = client.propose("m", "a", &start, &WriteOptions::default()).await.expect_err("it is silent");
@@ -358,24 +364,26 @@ async fn a_call_that_may_not_be_repeated_is_sent_to_one_endpoint_only() {
 async fn a_change_of_the_cluster_goes_to_a_node_that_reaches_the_leader() {
     let alone = r#"{"members":[],"failed":[{"id":1,"reason":"refused"},{"id":2,"reason":"refused"}]}"#;
     let whole = r#"{"leader":2,"members":[],"failed":[]}"#;
-    for bad in [says(200, alone), Deed::Silence] {
-        let cut_off = Fake::start(vec![bad.clone(), bad]).await;
-        let works = Fake::start(vec![says(200, whole), says(200, whole), says(200, r#"{"id":3}"#)]).await;
+    for bad in [reply(200, alone), Step::Silence] {
+        let cut_off = FakeServer::start(vec![bad.clone(), bad]).await;
+        let works =
+            FakeServer::start(vec![reply(200, whole), reply(200, whole), reply(200, r#"{"id":3}"#)]).await;
         let mut config = config_of(&[cut_off.address, works.address]);
         config.hedge_after = Duration::from_millis(20);
         let client = Client::new(config).expect("endpoints are given");
         assert_eq!(client.cluster().await.expect("one of two answers").leader, Some(2));
         assert_eq!(client.remove_member(3).await.expect("one of two answers").id, 3);
-        let changes = |fake: &Fake| fake.seen().iter().filter(|seen| seen.starts_with("DELETE ")).count();
+        let changes =
+            |fake: &FakeServer| fake.seen().iter().filter(|seen| seen.starts_with("DELETE ")).count();
         assert_eq!((changes(&cut_off), changes(&works)), (0, 1));
     }
 }
 
 #[tokio::test]
 async fn a_read_is_repeated_and_its_failure_is_never_unknown() {
-    let fake = Fake::start(vec![Deed::HangUp, says(200, r#"{"machines":[]}"#)]).await;
+    let fake = FakeServer::start(vec![Step::HangUp, reply(200, r#"{"machines":[]}"#)]).await;
     client(&[&fake]).machines(None, None).await.expect("the second attempt is answered");
-    let fake = Fake::start(vec![Deed::HangUp; 3]).await;
+    let fake = FakeServer::start(vec![Step::HangUp; 3]).await;
     let error = client(&[&fake]).machines(None, None).await.expect_err("every attempt fails");
     assert!(matches!(error, ClientError::NotAccepted { .. }), "{error:?}");
 }
@@ -384,8 +392,8 @@ async fn a_read_is_repeated_and_its_failure_is_never_unknown() {
 #[tokio::test]
 async fn a_removed_node_is_passed_over() {
     let gone = problem("removed", "no");
-    let removed = Fake::start(vec![says(503, &gone), says(503, &gone)]).await;
-    let member = Fake::start(vec![says(200, COMMITTED), says(200, r#"{"machines":[]}"#)]).await;
+    let removed = FakeServer::start(vec![reply(503, &gone), reply(503, &gone)]).await;
+    let member = FakeServer::start(vec![reply(200, COMMITTED), reply(200, r#"{"machines":[]}"#)]).await;
     let client = client(&[&removed, &member]);
     let start = Propose { event: Some("start".to_owned()), ..Propose::default() };
     client.propose("m", "a", &start, &WriteOptions::default()).await.expect("the member answers");
@@ -396,8 +404,8 @@ async fn a_removed_node_is_passed_over() {
 #[tokio::test]
 async fn a_node_that_is_not_ready_is_passed_over() {
     let waits = problem("not_ready", "no");
-    let behind = Fake::start(vec![says(503, &waits), says(503, &waits)]).await;
-    let ready = Fake::start(vec![says(200, r#"{"ok":true}"#)]).await;
+    let behind = FakeServer::start(vec![reply(503, &waits), reply(503, &waits)]).await;
+    let ready = FakeServer::start(vec![reply(200, r#"{"ok":true}"#)]).await;
     assert!(client(&[&behind, &ready]).ready().await.expect("the other one is ready").ok);
     let error = client(&[&behind]).live().await.expect_err("it is the only one");
     assert_eq!(error.applied(), WasApplied::No);
@@ -407,10 +415,10 @@ async fn a_node_that_is_not_ready_is_passed_over() {
 async fn a_key_that_cannot_be_sent_is_refused_before_anything_leaves() {
     for key in [String::new(), "k".repeat(65), "line\nbreak".to_owned(), "ключ".to_owned(), " k".to_owned()]
     {
-        let fake = Fake::start(vec![says(200, COMMITTED)]).await;
+        let fake = FakeServer::start(vec![reply(200, COMMITTED)]).await;
         let options = WriteOptions { request_id: Some(RequestId::Key(key)), ..WriteOptions::default() };
         let result = client(&[&fake]).propose("m", "a", &Propose::default(), &options).await;
-        let Err(ClientError::Invalid(message)) = result else { panic!("{result:?}") };
+        let Err(ClientError::InvalidArgument(message)) = result else { panic!("{result:?}") };
         assert!(message.starts_with("invalid key"), "{message}");
         assert!(fake.seen().is_empty());
     }
@@ -428,15 +436,15 @@ async fn a_batch_is_sent_again_only_if_each_line_has_a_key() {
     };
     let committed = |line: u64| format!("{{\"line\":{line},{}\n", COMMITTED[1..].replace('\n', ""));
     for (key, requests) in [(Some("k2"), 2), (None, 1)] {
-        let fake = Fake::start(vec![Deed::HangUp, says(200, &(committed(1) + &committed(2)))]).await;
-        let told = client(&[&fake]).propose_all(&[line(Some("k1")), line(key)]).await;
-        assert_eq!((fake.seen().len(), told.is_ok()), (requests, key.is_some()), "{told:?}");
+        let fake = FakeServer::start(vec![Step::HangUp, reply(200, &(committed(1) + &committed(2)))]).await;
+        let actual = client(&[&fake]).propose_all(&[line(Some("k1")), line(key)]).await;
+        assert_eq!((fake.seen().len(), actual.is_ok()), (requests, key.is_some()), "{actual:?}");
     }
     // After a cut, the line without a key is not sent again, and the next line of its instance must not overtake it.
-    let fake = Fake::start(vec![says(200, &committed(1)), says(200, &committed(1))]).await;
+    let fake = FakeServer::start(vec![reply(200, &committed(1)), reply(200, &committed(1))]).await;
     let other = Mutation { id: "b".to_owned(), ..line(Some("k4")) };
-    let told = client(&[&fake]).propose_all(&[line(Some("k1")), line(None), line(Some("k3")), other]).await;
-    let fates = told.expect("some lines have a response").into_iter().map(|answer| match answer {
+    let actual = client(&[&fake]).propose_all(&[line(Some("k1")), line(None), line(Some("k3")), other]).await;
+    let fates = actual.expect("some lines have a response").into_iter().map(|response| match response {
         BatchAnswer::Outcome(_) => WasApplied::Yes,
         BatchAnswer::Problem(problem) => problem.applied,
     });
@@ -449,7 +457,7 @@ async fn a_batch_is_sent_again_only_if_each_line_has_a_key() {
 
 #[tokio::test]
 async fn by_default_a_write_without_a_request_id_gets_a_key_for_its_retries() {
-    let fake = Fake::start(vec![Deed::HangUp, says(200, COMMITTED), says(200, COMMITTED)]).await;
+    let fake = FakeServer::start(vec![Step::HangUp, reply(200, COMMITTED), reply(200, COMMITTED)]).await;
     let endpoints = Endpoint::parse_list(&fake.address.to_string()).expect("an address");
     let client = Client::new(ClientConfig::new(endpoints)).expect("endpoints are given");
     for _ in 0..2 {
@@ -475,7 +483,7 @@ async fn a_feed_that_breaks_within_an_event_has_it_once() {
     // Cut the stream just before the empty line that would complete the event.
     let broken = broken.strip_suffix('\n').expect("it ends with an empty line");
     let whole = format!("{begin}{}{}", event(5, "a"), event(6, "b"));
-    let fake = Fake::start(vec![says(200, broken), says(200, &whole)]).await;
+    let fake = FakeServer::start(vec![reply(200, broken), reply(200, &whole)]).await;
     let mut watch = client(&[&fake]).watch(EventFilter::default(), None);
     for index in [5, 6] {
         assert_eq!(watch.next().await.expect("an event").position.place.index, index);
@@ -486,20 +494,24 @@ async fn a_feed_that_breaks_within_an_event_has_it_once() {
 #[tokio::test]
 async fn a_watch_continues_on_another_node_and_reports_when_none_serves_it() {
     let end = format!("event: end\ndata: {}\n\n", problem("no_leader", "no"));
-    let first =
-        Fake::start(vec![says(200, &format!("{}{end}", event(5, "a"))), says(200, &event(6, "first"))]).await;
-    let second = Fake::start(vec![says(200, &event(6, "second"))]).await;
+    let first = FakeServer::start(vec![
+        reply(200, &format!("{}{end}", event(5, "a"))),
+        reply(200, &event(6, "first")),
+    ])
+    .await;
+    let second = FakeServer::start(vec![reply(200, &event(6, "second"))]).await;
     let mut watch = client(&[&first, &second]).watch(EventFilter::default(), None);
     for id in ["a", "second"] {
         assert_eq!(watch.next().await.expect("an event").id.as_deref(), Some(id));
     }
     assert!(second.seen()[0].contains("from=00000007-5.0"), "{:?}", second.seen());
 
-    let (_socket, deaf) = deaf_port();
-    let mut watch =
-        client_of(&[deaf]).within(Duration::from_millis(100)).watch(EventFilter::default(), watch.position());
+    let (_socket, deaf) = closed_port();
+    let mut watch = client_of(&[deaf])
+        .with_timeout(Duration::from_millis(100))
+        .watch(EventFilter::default(), watch.position());
     let error =
-        tokio::time::timeout(BOUND, watch.next()).await.expect("it gives up").expect_err("no node runs");
+        tokio::time::timeout(DEADLINE, watch.next()).await.expect("it gives up").expect_err("no node runs");
     assert!(matches!(error, ClientError::NotAccepted { .. }), "{error}");
     assert_eq!(watch.position(), "00000007-6.0".parse().ok());
 }
@@ -516,15 +528,15 @@ async fn a_letter_of_an_event_that_arrives_in_two_parts_stays_whole() {
         stream.write_all(one).await.expect("the client reads");
         tokio::time::sleep(Duration::from_millis(200)).await;
         stream.write_all(other).await.expect("the client reads");
-        tokio::time::sleep(BOUND).await;
+        tokio::time::sleep(DEADLINE).await;
     });
     let mut watch = client_of(&[address]).watch(EventFilter::default(), None);
     assert_eq!(watch.next().await.expect("an event").id.as_deref(), Some("é"));
 }
 
 /// Sends two proposals without an idempotency key. Returns the `WasApplied` of the second proposal if it fails, and all requests that the server saw.
-async fn two_calls(deeds: Vec<Deed>, change: fn(&mut ClientConfig)) -> (Option<WasApplied>, Vec<String>) {
-    let fake = Fake::start(deeds).await;
+async fn two_calls(script: Vec<Step>, change: fn(&mut ClientConfig)) -> (Option<WasApplied>, Vec<String>) {
+    let fake = FakeServer::start(script).await;
     let mut config = config_of(&[fake.address]);
     change(&mut config);
     let client = Client::new(config).expect("endpoints are given");
@@ -536,30 +548,30 @@ async fn two_calls(deeds: Vec<Deed>, change: fn(&mut ClientConfig)) -> (Option<W
 
 #[tokio::test]
 async fn a_connection_is_used_again_and_no_request_is_written_twice() {
-    let (keep, close) = (|| Deed::Keep(COMMITTED), || Deed::Answer(200, COMMITTED.to_owned()));
+    let (keep, close) = (|| Step::Keep(COMMITTED), || Step::Reply(200, COMMITTED.to_owned()));
     for first in [keep(), close()] {
         let (applied, seen) = two_calls(vec![first, close()], |_| ()).await;
         assert!(applied.is_none() && seen[1].contains("host: 127.0.0.1:"), "{seen:?}");
     }
-    let (applied, seen) = two_calls(vec![keep(), Deed::HangUp, close()], |_| ()).await;
+    let (applied, seen) = two_calls(vec![keep(), Step::HangUp, close()], |_| ()).await;
     assert_eq!((applied, seen.len()), (Some(WasApplied::Unknown), 2));
     let limits: [fn(&mut ClientConfig); 2] =
         [|config| config.idle_timeout = Duration::ZERO, |config| config.max_idle_connections = 0];
     for limit in limits {
-        let (applied, seen) = two_calls(vec![keep(), Deed::HangUp, close()], limit).await;
+        let (applied, seen) = two_calls(vec![keep(), Step::HangUp, close()], limit).await;
         assert_eq!((applied, &*seen[1]), (None, ""), "the first connection ends without another request");
     }
 }
 
 #[tokio::test]
 async fn a_pipeline_sends_waiting_lines_together_and_gives_each_its_own_answer() {
-    let answers = concat!(
+    let responses = concat!(
         r#"{"line":1,"outcome":"ignored","event":"e","state":"S","revision":2,"version":1,"index":9,"term":1}"#,
         "\n",
         r#"{"line":2,"code":"timed_out","detail":"late","hint":"retry","applied":"unknown"}"#,
         "\n",
     );
-    let fake = Fake::start(vec![Deed::Keep(answers)]).await;
+    let fake = FakeServer::start(vec![Step::Keep(responses)]).await;
     let pipeline = client(&[&fake]).pipeline();
     let (one, other) =
         tokio::join!(pipeline.submit(Mutation::default()), pipeline.submit(Mutation::default()));
@@ -570,10 +582,10 @@ async fn a_pipeline_sends_waiting_lines_together_and_gives_each_its_own_answer()
 #[tokio::test]
 async fn a_watch_does_not_skip_an_event_that_it_cannot_parse() {
     let feed = "id: 1f0c22ab-12.0\n\ndata: {\"newer\":1}\n\nid: 1f0c22ab-14.0\n\n";
-    let end = Deed::Answer(410, problem("compacted", "no"));
-    let fake = Fake::start(vec![Deed::Answer(200, feed.into()), end]).await;
+    let end = Step::Reply(410, problem("compacted", "no"));
+    let fake = FakeServer::start(vec![Step::Reply(200, feed.into()), end]).await;
     let mut watch = client(&[&fake]).watch(EventFilter::default(), None);
     let error = watch.next().await.expect_err("there is no valid event");
-    assert!(matches!(error, ClientError::Malformed { .. }), "{error}");
+    assert!(matches!(error, ClientError::InvalidResponse { .. }), "{error}");
     assert_eq!(watch.position(), "1f0c22ab-12.0".parse().ok());
 }

@@ -32,9 +32,9 @@ fn what_is_no_endpoint_is_refused_with_the_reason() {
         ("http://a/path", "`/path` is not part"),
         ("user@a", "`@a` is not part"),
     ];
-    for (text, why) in table {
+    for (text, reason) in table {
         let error = Endpoint::parse(text).expect_err(text).to_string();
-        assert!(error.contains(why), "{text}: {error}");
+        assert!(error.contains(reason), "{text}: {error}");
     }
     assert!(Endpoint::parse_list(" , ").is_err(), "an empty list is an error");
 }
@@ -44,7 +44,7 @@ fn what_is_no_endpoint_is_refused_with_the_reason() {
 fn check(script: &str) {
     let policy = BreakerPolicy {
         max_failures: 1,
-        open_time_base: Duration::from_secs(1),
+        base_open_time: Duration::from_secs(1),
         max_open_time: Duration::from_secs(1),
     };
     let list = Endpoint::parse_list("a:1,b:1,c:1").expect("three endpoints");

@@ -8,9 +8,9 @@ use tokio::net::{TcpListener, TcpSocket, TcpStream};
 
 /// How the fake server reacts to one request.
 #[derive(Clone, Debug)]
-pub(crate) enum Deed {
+pub(crate) enum Step {
     /// Answers with this status and body; a body with a `applied` is sent as `application/problem+json`.
-    Answer(u16, String),
+    Reply(u16, String),
     /// Answers with status 200 and this body, and keeps the connection open for the next request.
     Keep(&'static str),
     /// Reads the request and hangs up.
@@ -20,37 +20,37 @@ pub(crate) enum Deed {
 }
 
 /// A fake HTTP server that follows a script and records all requests.
-pub(crate) struct Fake {
+pub(crate) struct FakeServer {
     pub(crate) address: SocketAddr,
     seen: Arc<Mutex<Vec<String>>>,
 }
 
-impl Fake {
-    /// Starts a fake server. `deeds` scripts its reaction to each request, in order. After the script it closes all new connections.
-    pub(crate) async fn start(deeds: Vec<Deed>) -> Fake {
+impl FakeServer {
+    /// Starts a fake server. `script` scripts its reaction to each request, in order. After the script it closes all new connections.
+    pub(crate) async fn start(script: Vec<Step>) -> FakeServer {
         let listener = TcpListener::bind("127.0.0.1:0").await.expect("a free port");
         let address = listener.local_addr().expect("a bound socket has an address");
         let seen = Arc::new(Mutex::new(Vec::new()));
         let record = seen.clone();
         tokio::spawn(async move {
             let (mut silent, mut kept) = (Vec::new(), None);
-            for deed in deeds {
+            for step in script {
                 let mut stream = match kept.take() {
                     Some(stream) => stream,
                     None => listener.accept().await.expect("a connection").0,
                 };
                 let request = read_request(&mut stream).await;
                 record.lock().expect("no panic holds it").push(request);
-                match deed {
-                    Deed::Answer(status, body) => answer(&mut stream, status, &body).await,
-                    Deed::Keep(body) => {
-                        let answer =
+                match step {
+                    Step::Reply(status, body) => response(&mut stream, status, &body).await,
+                    Step::Keep(body) => {
+                        let response =
                             format!("HTTP/1.1 200 X\r\ncontent-length: {}\r\n\r\n{body}", body.len());
-                        stream.write_all(answer.as_bytes()).await.expect("the client waits");
+                        stream.write_all(response.as_bytes()).await.expect("the client waits");
                         kept = Some(stream);
                     }
-                    Deed::HangUp => drop(stream),
-                    Deed::Silence => silent.push(stream),
+                    Step::HangUp => drop(stream),
+                    Step::Silence => silent.push(stream),
                 }
             }
             // The connections without an answer stay open until the end of the test.
@@ -59,7 +59,7 @@ impl Fake {
             }
             drop(silent);
         });
-        Fake { address, seen }
+        FakeServer { address, seen }
     }
 
     /// Every request so far: head and body.
@@ -69,7 +69,7 @@ impl Fake {
 }
 
 /// A port without a listener. As long as the socket exists, no other program gets the port.
-pub(crate) fn deaf_port() -> (TcpSocket, SocketAddr) {
+pub(crate) fn closed_port() -> (TcpSocket, SocketAddr) {
     let socket = TcpSocket::new_v4().expect("a socket");
     socket.bind(SocketAddr::from(([127, 0, 0, 1], 0))).expect("a free port");
     let address = socket.local_addr().expect("a bound socket has an address");
@@ -95,7 +95,7 @@ async fn read_request(stream: &mut TcpStream) -> String {
     }
 }
 
-async fn answer(stream: &mut TcpStream, status: u16, body: &str) {
+async fn response(stream: &mut TcpStream, status: u16, body: &str) {
     let kind = if body.contains("\"applied\"") { "application/problem+json" } else { "application/json" };
     let head = format!(
         "HTTP/1.1 {status} X\r\ncontent-type: {kind}\r\ncontent-length: {}\r\nconnection: close\r\n\r\n",

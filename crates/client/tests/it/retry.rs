@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use quorate_api::problem::WasApplied;
-use quorate_client::{Jitter, RetryPolicy, may_repeat};
+use quorate_client::{Jitter, RetryPolicy, may_retry};
 
 #[test]
 fn what_may_have_happened_is_repeated_only_when_a_second_time_is_no_second_effect() {
@@ -15,15 +15,15 @@ fn what_may_have_happened_is_repeated_only_when_a_second_time_is_no_second_effec
         (WasApplied::Yes, false, false),
         (WasApplied::Yes, true, false),
     ];
-    for (applied, repeatable, expected) in table {
-        assert_eq!(may_repeat(applied, repeatable), expected, "{applied:?}, repeatable: {repeatable}");
+    for (applied, idempotent, expected) in table {
+        assert_eq!(may_retry(applied, idempotent), expected, "{applied:?}, repeatable: {idempotent}");
     }
 }
 
 #[test]
 fn the_bound_of_the_delay_doubles_up_to_the_limit_and_never_wraps() {
     let policy = RetryPolicy {
-        delay_base: Duration::from_millis(50),
+        base_delay: Duration::from_millis(50),
         max_delay: Duration::from_millis(400),
         ..RetryPolicy::default()
     };

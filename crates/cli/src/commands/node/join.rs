@@ -14,7 +14,7 @@ use quorate::{Level, bind_listener};
 use quorate_api::cluster::{AddMember, ClusterStatus, MemberAdded};
 use quorate_api::meaning::Exit;
 use quorate_api::problem::WasApplied;
-use quorate_client::{Client, ClientConfig, ClientError, Endpoint, FailureKind};
+use quorate_client::{AttemptErrorKind, Client, ClientConfig, ClientError, Endpoint};
 use quorate_server::{Listeners, Origin, ServerConfig};
 use quorate_tls::Tls;
 
@@ -169,8 +169,9 @@ async fn existing_member(
 async fn status_when_up(client: &Client) -> Result<ClusterStatus, ClientError> {
     // Other failures, such as a rejected certificate, do not pass by waiting.
     let is_down = |error: &ClientError| {
-        let is_silent =
-            |kind: &FailureKind| matches!(kind, FailureKind::NoListener | FailureKind::TimedOut(_));
+        let is_silent = |kind: &AttemptErrorKind| {
+            matches!(kind, AttemptErrorKind::ConnectionRefused | AttemptErrorKind::TimedOut(_))
+        };
         matches!(error, ClientError::NotAccepted { failures, .. } if failures.iter().all(|failure| is_silent(&failure.kind)))
     };
     let mut is_told = false;

@@ -13,6 +13,7 @@ def call(name, a):
     global client, feed
     if name == "connect":
         client = Client(a["endpoints"], **({"timeout": a["timeout_ms"] / 1000} if a.get("timeout_ms") else {}))
+        feed = None
         return None
     if name == "apply":
         return client.apply(a["machine"], a["definition"])

@@ -18,6 +18,7 @@ const gather = async (items, count = Infinity) => {
 const calls = {
   connect: async (a) => {
     client = new Client(a.endpoints, { timeoutMs: a.timeout_ms ?? undefined });
+    feed = undefined;
     return null;
   },
   apply: (a) => client.apply(a.machine, a.definition),

@@ -31,6 +31,10 @@ const SLOW_LINK_BYTES_PER_MS = 262;
 const IDLE_TIMEOUT_MS = 12_000;
 // How long an endpoint that failed is the last choice.
 const AVOID_MS = 5000;
+const MAX_BATCH_LEN = 1000;
+// A node reads a batch in full before it responds, because some proxies drop request bytes once the
+// response has begun. This size passes nginx's default limit and uploads in time on a slow link.
+const MAX_BATCH_BYTES = 256 << 10;
 
 /** Throws on unknown option names. If a typo such as `revison` were ignored, the proposal would be sent without the revision check. */
 function check(options, ...names) {
@@ -89,8 +93,7 @@ export class Client {
    */
   async proposeAll(lines) {
     const batch = Array.from(lines, (line) => new Line(line));
-    for (let begin = 0; begin < batch.length; begin += 1000) {
-      const part = batch.slice(begin, begin + 1000);
+    for (const part of split(batch)) {
       const error = await this.#sendBatch(part);
       if (error && !batch.some((line) => line.hasResponse)) throw part.some((line) => line.unknown) ? afterUnknown(error) : error;
       // Later lines must not overtake a line that the caller may retry.
@@ -176,11 +179,17 @@ export class Client {
           text = events.pop();
           for (const lines of events) {
             const field = (name) => lines.split("\n").find((line) => line.startsWith(name))?.slice(name.length);
-            const data = field("data: ");
-            const event = data && JSON.parse(data);
-            if (event?.code === "compacted") throw problemOf(data);
-            position = event?.position ?? field("id: ") ?? position;
-            if (event?.position) yield event;
+            const [name, data] = [field("event: ") ?? "message", field("data: ")];
+            if (name === "message" && data) {
+              const change = JSON.parse(data);
+              position = change.position;
+              yield change;
+            } else if (name === "position" || name === "message") {
+              position = field("id: ") ?? position;
+            } else if (name === "end" && problemOf(data).code === "compacted") {
+              throw problemOf(data);
+            }
+            // Any other event comes from a newer server and is ignored.
           }
         }
       } catch (error) {
@@ -226,7 +235,7 @@ export class Client {
       const request = { method: "POST", path: "/v1/proposals", body, headers: { "Content-Type": "application/x-ndjson" } };
       let response, results, end;
       try {
-        response = await this.#send(call, request, Math.max(...pending.map((line) => line.json.length)) / SLOW_LINK_BYTES_PER_MS);
+        response = await this.#send(call, request, pending.reduce((sum, line) => sum + line.bytes, 0) / SLOW_LINK_BYTES_PER_MS);
         ({ results, end } = parseBatch(response, pending.length));
       } catch (error) {
         if (!(error instanceof QuorateError)) throw error;
@@ -416,6 +425,7 @@ class Line {
 
   constructor(line) {
     this.json = JSON.stringify(line.request == null ? { ...line, key: line.key ?? newKey() } : line) + "\n";
+    this.bytes = new TextEncoder().encode(this.json).length;
     this.instance = JSON.stringify([line.machine, line.id]);
   }
 
@@ -434,6 +444,20 @@ class Line {
     if (!this.result) return fieldsOf(new QuorateError("not_ready", "this line was not sent, because earlier lines have no outcome", "send it again after them"));
     return this.unknown && this.result.applied === "no" ? fieldsOf(afterUnknown(errorOf(this.result))) : this.result;
   }
+}
+
+/** Groups consecutive lines into requests. A line that exceeds the size limit is sent by itself. */
+function* split(lines) {
+  let [part, bytes] = [[], 0];
+  for (const line of lines) {
+    if (part.length && (part.length === MAX_BATCH_LEN || bytes + line.bytes > MAX_BATCH_BYTES)) {
+      yield part;
+      [part, bytes] = [[], 0];
+    }
+    part.push(line);
+    bytes += line.bytes;
+  }
+  if (part.length) yield part;
 }
 
 /** Cancels the retries that could reorder the lines of an instance. */

@@ -20,7 +20,7 @@ import threading
 import time
 import urllib.parse
 import uuid
-from typing import Any, Iterator, Mapping, Optional, Sequence, TypedDict
+from typing import Any, Iterable, Iterator, Mapping, Optional, Sequence, TypedDict
 
 __all__ = ["Client", "Event", "Instance", "LineResult", "Outcome", "QuorateError"]
 
@@ -155,8 +155,7 @@ class Client:
         could reorder the lines of an instance. Raises `QuorateError` only if no line has received a response.
         """
         batch = [_Line(line) for line in lines]
-        for begin in range(0, len(batch), 1000):
-            part = batch[begin : begin + 1000]
+        for part in _split(batch):
             error = self._send_batch(part)
             if error and not any(line.has_response for line in batch):
                 raise _after_unknown(error) if any(line.unknown for line in part) else error
@@ -223,26 +222,20 @@ class Client:
                         raise problem
                     raise OSError(str(problem))
                 failures, failing_since, attempted = 0, None, None
-                data, passed = None, position
-                for line in answer:
-                    if not line.endswith(b"\n"):
-                        break  # The stream was cut within a line.
-                    name, _, value = line.decode().rstrip("\n").partition(": ")
-                    if name == "data":
-                        data = json.loads(value)
-                    elif name == "id" and data is None:
-                        passed = value
-                    elif name == "":
-                        if data is None:
-                            position = passed
-                        elif "position" in data:
-                            position = data["position"]
-                            yield data
-                        elif data["code"] == "compacted":
-                            raise _problem(json.dumps(data).encode())
-                        else:
-                            break
-                        data = None
+                for fields in _events(answer):
+                    name, data = fields.get("event", "message"), fields.get("data")
+                    if name == "message" and data:
+                        change = json.loads(data)
+                        position = change["position"]
+                        yield change
+                    elif name in ("position", "message"):
+                        position = fields.get("id", position)
+                    elif name == "end":
+                        problem = _problem((data or "").encode())
+                        if problem.code == "compacted":
+                            raise problem
+                        break
+                    # Any other event comes from a newer server and is ignored.
             except (OSError, http.client.HTTPException) as error:
                 failures += 1
                 failing_since = failing_since or attempted or time.monotonic()
@@ -278,7 +271,7 @@ class Client:
             # Each line keeps track of its own commit status.
             call.unknown = False
             body = b"".join(line.json for line in pending)
-            upload = max(len(line.json) for line in pending) / _SLOW_LINK_BYTES_PER_SECOND
+            upload = len(body) / _SLOW_LINK_BYTES_PER_SECOND
             try:
                 response = self._send(call, "POST", "/v1/proposals", body, {"Content-Type": "application/x-ndjson"}, upload)
                 results, end = _parse_batch(response, len(pending))
@@ -525,6 +518,34 @@ class _Line:
         return self.result
 
 
+def _split(lines: Sequence[_Line]) -> Iterator[list[_Line]]:
+    """Groups consecutive lines into requests. A line that exceeds the size limit is sent by itself."""
+    part: list[_Line] = []
+    size = 0
+    for line in lines:
+        if part and (len(part) == _MAX_BATCH_LEN or size + len(line.json) > _MAX_BATCH_BYTES):
+            yield part
+            part, size = [], 0
+        part.append(line)
+        size += len(line.json)
+    if part:
+        yield part
+
+
+def _events(response: Iterable[bytes]) -> Iterator[dict[str, str]]:
+    """Yields the fields of each complete server-sent event."""
+    fields: dict[str, str] = {}
+    for line in response:
+        if not line.endswith(b"\n"):
+            return
+        if text := line.decode().rstrip("\r\n"):
+            name, _, value = text.partition(":")
+            fields[name] = value.lstrip(" ")
+        else:
+            yield fields
+            fields = {}
+
+
 def _keep_order(lines: Sequence[_Line]) -> None:
     """Cancels the retries that could reorder the lines of an instance."""
     decided_later, given_up = set(), set()
@@ -568,6 +589,10 @@ _IDLE_TIMEOUT = 12.0
 _AVOID_TIME = 5.0
 #: Seconds for which an idle connection is reused. This is less than the idle timeout of a node.
 _KEEP_ALIVE = 20.0
+_MAX_BATCH_LEN = 1000
+#: A node reads a batch in full before it responds, because some proxies drop request bytes once the
+#: response has begun. This size passes nginx's default limit and uploads in time on a slow link.
+_MAX_BATCH_BYTES = 256 << 10
 _BLOCK_BYTES = 16 << 10
 #: Problems after which another node, or a later attempt, may succeed.
 _TRANSIENT = {"overloaded", "no_leader", "disk_full", "stopping", "not_ready", "removed", "timed_out", "internal"}

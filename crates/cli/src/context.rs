@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use quorate_api::definition::MachineDefinition;
 use quorate_api::meaning::Exit;
-use quorate_client::{Client, ClientConfig, RetryPolicy};
+use quorate_client::{Client, ClientError, RetryPolicy};
 use quorate_machine::did_you_mean;
 
 use crate::error::CliError;
@@ -33,6 +33,18 @@ impl Context {
         Ok(Context { client, output: Output::new(global.output) })
     }
 
+    /// Fetches a definition; the latest one if `version` is `None`.
+    pub(crate) async fn definition(
+        &self,
+        machine: &str,
+        version: Option<u64>,
+    ) -> Result<MachineDefinition, ClientError> {
+        match version {
+            Some(version) => self.client.machine_version(machine, version).await,
+            None => self.client.machine(machine).await,
+        }
+    }
+
     /// Adds a hint to the failure if the machine is unknown.
     pub(crate) async fn explain(&self, failure: impl Into<CliError>, machine: &str) -> CliError {
         let failure = failure.into();
@@ -53,7 +65,12 @@ impl Context {
     /// Builds a hint for an unknown machine name. `None` if the machine exists or the cluster does not answer.
     /// `said` is the cluster's error message. The hint suggests a similar name only if `said` suggests none.
     pub(crate) async fn suggest_machine(&self, machine: &str, said: &str) -> Option<String> {
-        let known = self.client.with_timeout(HINT_TIMEOUT).machines(Some(PAGE_LEN), None).await.ok()?;
+        let known = self
+            .client
+            .with_timeout(HINT_TIMEOUT)
+            .machines(&quorate_client::PageQuery::default().with_limit(PAGE_LEN))
+            .await
+            .ok()?;
         let names = known.machines.iter().map(|known| known.machine.as_str());
         if names.clone().any(|name| name == machine) {
             return None;
@@ -76,7 +93,8 @@ impl Context {
         state: Option<&str>,
         said: &str,
     ) -> Option<String> {
-        let definition = self.client.with_timeout(HINT_TIMEOUT).machine(machine, version).await.ok()?;
+        let definition =
+            tokio::time::timeout(HINT_TIMEOUT, self.definition(machine, version)).await.ok()?.ok()?;
         let words = Vocabulary::of(&definition);
         let event_hint = event.and_then(|event| similar(event, &words.events, "event", said));
         event_hint.or_else(|| state.and_then(|state| similar(state, &words.states, "state", said)))
@@ -89,7 +107,7 @@ pub(crate) fn monitored_client(
     retry: RetryPolicy,
     timeout: Duration,
 ) -> Result<Client, CliError> {
-    let config = ClientConfig { retry, call_timeout: Some(timeout), ..global.client()? };
+    let config = global.client()?.with_retry(retry).with_call_timeout(timeout);
     let client = Client::new(config.clone())?;
     tokio::spawn(report_stalls(client.clone(), config, timeout));
     Ok(client)

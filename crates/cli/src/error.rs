@@ -5,7 +5,7 @@ use std::path::Path;
 use quorate_api::meaning::Exit;
 use quorate_api::problem::{Problem, WasApplied};
 use quorate_api::text::plain;
-use quorate_client::{ClientError, ConfigError, TlsError};
+use quorate_client::{AttemptError, AttemptErrorKind, ClientError, ConfigError, TlsError};
 
 use crate::advice::for_command_line;
 use crate::output::stderr;
@@ -81,14 +81,28 @@ impl From<ClientError> for CliError {
                 WasApplied::Unknown => Exit::Unknown,
                 WasApplied::Yes => Exit::Applied,
             },
+            _ if error.applied() == WasApplied::No => Exit::Error,
+            _ => Exit::Unknown,
         };
         // The answer of a server stays on one line, so that it cannot imitate a message of this program.
         let mut message = plain(&error.to_string()).into_owned();
         if let ClientError::Refused { problem, .. } = &error {
             message.push_str(&errors(problem));
         }
-        CliError { exit, message, hint: error.hint().as_deref().map(for_command_line) }
+        CliError { exit, message, hint: hint(&error) }
     }
+}
+
+fn hint(error: &ClientError) -> Option<String> {
+    if let ClientError::NotAccepted { failures, .. } = error
+        && let Some(AttemptError {
+            kind: AttemptErrorKind::ConnectionRefused | AttemptErrorKind::Unreachable(_),
+            ..
+        }) = failures.first()
+    {
+        return Some("is `quorate dev` or `quorate server` running? Set the address with --endpoint or QUORATE_ENDPOINTS".to_owned());
+    }
+    error.hint().map(for_command_line)
 }
 
 /// Joins the validation errors of a machine definition into one text. The server has already formatted each error.
@@ -104,7 +118,16 @@ impl From<TlsError> for CliError {
 
 impl From<ConfigError> for CliError {
     fn from(error: ConfigError) -> CliError {
-        CliError::usage(error.to_string()).hint("write --endpoint HOST:PORT, several separated by commas")
+        let hint = match error {
+            ConfigError::MissingCa(_) | ConfigError::InsecureToken(_) => {
+                "use https:// and pass a directory with ca.crt in --certs or QUORATE_CERTS"
+            }
+            ConfigError::InvalidToken => "set QUORATE_TOKEN to the output of `quorate token create`",
+            ConfigError::InvalidEndpoint { .. } | ConfigError::NoEndpoints | _ => {
+                "use --endpoint HOST:PORT[,HOST:PORT...]"
+            }
+        };
+        CliError::usage(error.to_string()).hint(hint)
     }
 }
 

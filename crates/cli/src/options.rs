@@ -45,9 +45,10 @@ impl GlobalArgs {
 
     /// Builds the client settings (node addresses, certificates and token) from the command-line flags and the environment.
     pub(crate) fn client(&self) -> Result<ClientConfig, CliError> {
-        let tls = self.certs().as_deref().map(ClientTls::open).transpose()?;
-        let token = Token::from_env().map_err(CliError::usage)?;
-        Ok(ClientConfig { tls, token, ..ClientConfig::new(Endpoint::parse_list(&self.endpoints())?) })
+        let mut config = ClientConfig::new(Endpoint::parse_list(&self.endpoints())?);
+        config.tls = self.certs().as_deref().map(ClientTls::open).transpose()?;
+        config.token = Token::from_env()?;
+        Ok(config)
     }
 
     /// The time limit that the user chose, or else `default`.

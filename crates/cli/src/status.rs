@@ -24,7 +24,7 @@ const MAX_ENDPOINTS: usize = 16;
 /// Tells the user why a command is waiting. If `client` gets no answer for a second, this task asks the endpoints for the cluster status and prints
 /// the cause of the delay to stderr. It prints at most one message for each wait.
 pub(crate) async fn report_stalls(client: Client, config: ClientConfig, timeout: Duration) {
-    let waits = || client.waiting().is_some_and(|time| time >= STALL_THRESHOLD);
+    let waits = || client.waiting_time().is_some_and(|time| time >= STALL_THRESHOLD);
     let timeout = humantime::format_duration(timeout);
     loop {
         while !waits() {
@@ -84,9 +84,9 @@ pub(crate) fn node_client(
     endpoint: Endpoint,
     timeout: Duration,
 ) -> Result<Client, ConfigError> {
-    let (retry, call_timeout) = (RetryPolicy::never(), Some(timeout));
-    let (tls, token) = (config.tls.clone(), config.token.clone());
-    Client::new(ClientConfig { retry, tls, token, call_timeout, ..ClientConfig::new(vec![endpoint]) })
+    let mut config = config.clone().with_retry(RetryPolicy::never()).with_call_timeout(timeout);
+    config.endpoints = vec![endpoint];
+    Client::new(config)
 }
 
 /// The most probable reasons for the missing answer.

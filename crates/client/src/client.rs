@@ -1,5 +1,4 @@
-//! The client. It sends a call to one endpoint after the other until one of them answers. It never repeats a call if the call could be applied
-//! twice.
+//! [`Client`] and its retry loop, which tries endpoints until one gives a final response and never resends a write that could be applied twice.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -12,59 +11,61 @@ use serde::de::DeserializeOwned;
 use tokio::time::Instant;
 
 use crate::config::ClientConfig;
-use crate::endpoint::{Endpoint, Endpoints};
+use crate::endpoint::Endpoint;
 use crate::error::{AttemptError, AttemptErrorKind, ClientError, ConfigError};
 use crate::http::{CallTime, LastReceived, Operation, RawResponse, Transport};
-use crate::operations::status_call;
+use crate::retry::balancer::Balancer;
 use crate::retry::in_flight::InFlight;
 use crate::retry::policy::{Jitter, RetryPolicy, may_retry};
 
-/// A client of one cluster. A clone is cheap and shares the connections and the state of the endpoints.
+/// A client for one cluster. Cloning is cheap; clones share connections and endpoint health.
+///
+/// # Errors
+///
+/// Every operation can fail with a [`ClientError`]. A write that the state machine rejects is not an error: the rejection is its outcome.
 #[derive(Clone, Debug)]
 pub struct Client {
     shared: Arc<Shared>,
-    /// The time limit of a call with all its attempts.
+    /// The timeout of a call, including all retries.
     call_timeout: Option<Duration>,
 }
 
 #[derive(Debug)]
 struct Shared {
+    endpoints: Vec<Endpoint>,
     transport: Transport,
     retry: RetryPolicy,
     hedge_after: Duration,
     generate_keys: bool,
-    /// When the client was created. The circuit breakers measure time from this instant.
+    /// The epoch of the circuit breakers' clocks.
     started: Instant,
     state: Mutex<State>,
 }
 
-/// The state of the endpoints and of the open calls. It is locked for a few instructions at a time, never across an await.
+/// Mutable state shared by all calls. Never locked across an await.
 #[derive(Debug)]
 struct State {
-    endpoints: Endpoints,
+    balancer: Balancer,
     jitter: Jitter,
-    /// The last failure of each endpoint that is still failing. A call reports these failures if it sends nothing because all breakers are open.
+    /// The last error of each failing endpoint, reported when all breakers are open and a call sends nothing.
     failures: Failures,
-    /// The number of calls in progress.
-    calls_open: usize,
-    /// The time since which the client has been waiting for the cluster. It is reset when an answer completes a call, and when an idle client starts a call.
+    active_calls: usize,
+    /// When the last response arrived, or when an idle client started a call.
     waiting_since: Instant,
     /// The endpoints of nodes that were removed from the cluster.
     removed: BTreeSet<String>,
 }
 
-/// The last failure of each endpoint, by the position of the endpoint in the list.
+/// The last error of each endpoint, by index.
 type Failures = BTreeMap<usize, AttemptError>;
 
-/// A guard that counts a call in `calls_open` until it is dropped.
-struct OpenCall<'a>(&'a Client);
+/// Counts a call in `active_calls` until dropped.
+struct CallGuard<'a>(&'a Client);
 
 /// The state of one call. A *round* gives each endpoint one attempt; the client backs off only between rounds.
 pub(crate) struct Attempts {
-    /// The start of the call.
-    began: Instant,
+    started: Instant,
     pub(crate) count: u32,
-    /// The time at which the call times out. `None` if it has no timeout.
     deadline: Option<Instant>,
     /// Whether any attempt of the call may have been applied. Once set, it stays true, even if a later attempt is refused.
     pub(crate) unknown: bool,
@@ -73,40 +74,39 @@ pub(crate) struct Attempts {
     tried: Vec<bool>,
     /// For each endpoint, the number of rounds that it has failed.
     failed_rounds: Vec<u32>,
-    /// The position of the endpoint whose attempt ended last.
+    /// The index of the endpoint whose attempt finished last.
     last: usize,
 }
 
 impl Client {
-    /// Makes a client. It connects with the first call.
+    /// Creates a client. Connections are opened on first use.
     ///
     /// # Errors
-    /// If the list of endpoints is empty, or an endpoint needs TLS and there are no certificates, or the token would cross the network unencrypted.
+    ///
+    /// Fails if there are no endpoints, if an `https://` endpoint has no CA certificate, or if the token would be sent unencrypted to another host.
     pub fn new(config: ClientConfig) -> Result<Client, ConfigError> {
         if let Some(endpoint) =
             config.endpoints.iter().find(|one| one.needs_certificates() && config.tls.is_none())
         {
-            let reason =
-                "https needs the certificate of the cluster's authority (--certs, QUORATE_CERTS)".to_owned();
-            return Err(ConfigError { endpoint: endpoint.to_string(), reason });
+            return Err(ConfigError::MissingCa(endpoint.to_string()));
         }
-        if let Some(endpoint) = config.endpoints.iter().find(|one| one.is_open(config.tls.is_some()))
+        if let Some(endpoint) = config.endpoints.iter().find(|one| one.is_insecure(config.tls.is_some()))
             && config.token.is_some()
         {
-            let reason = "the token (QUORATE_TOKEN) would be sent unencrypted: use https and a directory with ca.crt (--certs, QUORATE_CERTS)";
-            return Err(ConfigError { endpoint: endpoint.to_string(), reason: reason.to_owned() });
+            return Err(ConfigError::InsecureToken(endpoint.to_string()));
         }
         let transport = Transport::new(&config);
-        let endpoints = Endpoints::new(config.endpoints, &config.breaker)?;
+        let balancer = Balancer::new(config.endpoints.clone(), &config.breaker)?;
         let state = State {
-            endpoints,
+            balancer,
             jitter: Jitter::from_entropy(),
             failures: Failures::new(),
-            calls_open: 0,
+            active_calls: 0,
             waiting_since: Instant::now(),
             removed: BTreeSet::new(),
         };
         let shared = Shared {
+            endpoints: config.endpoints,
             transport,
             retry: config.retry,
             hedge_after: config.hedge_after,
@@ -117,51 +117,55 @@ impl Client {
         Ok(Client { shared: Arc::new(shared), call_timeout: config.call_timeout })
     }
 
-    /// A clone of this client with a different timeout for each call.
+    /// Returns a clone with a different [call timeout](ClientConfig::call_timeout).
     #[must_use]
-    pub fn within(&self, call_timeout: Duration) -> Client {
+    pub fn with_timeout(&self, call_timeout: Duration) -> Client {
         Client { shared: Arc::clone(&self.shared), call_timeout: Some(call_timeout) }
     }
 
-    /// The addresses of all endpoints, separated by commas, for messages to the user.
-    pub fn endpoint_list(&self) -> String {
-        self.state().endpoints.list()
+    /// The configured endpoints.
+    pub fn endpoints(&self) -> &[Endpoint] {
+        &self.shared.endpoints
     }
 
-    /// The endpoints of nodes that answered that they were removed from the cluster: `HOST:PORT`.
+    /// The endpoints (`HOST:PORT`) that have reported being removed from the cluster.
     pub fn removed_endpoints(&self) -> Vec<String> {
         self.state().removed.iter().cloned().collect()
     }
 
-    /// How long the calls in progress have waited without any answer. `None` if no call is in progress.
-    pub fn waiting(&self) -> Option<Duration> {
+    /// How long the calls in progress have gone without any response, or `None` if the client is idle.
+    pub fn waiting_time(&self) -> Option<Duration> {
         let state = self.state();
-        (state.calls_open > 0).then(|| state.waiting_since.elapsed())
+        (state.active_calls > 0).then(|| state.waiting_since.elapsed())
     }
 
-    /// Sends a call and reads the answer as `T`. A rejection is an answer too; a [`Problem`] is an error.
+    /// Runs an operation with retries and decodes the JSON response.
     pub(crate) async fn call<T: DeserializeOwned>(&self, call: &Operation) -> Result<T, ClientError> {
-        read(call, &self.response(call).await?)
+        decode(call, &self.send(call).await?)
     }
 
-    /// Requests a membership change or a leadership transfer. Most of these requests cannot be retried safely after a timeout. So before it sends the
-    /// request, the client looks for a node that answers and can reach the leader.
-    pub(crate) async fn change<T: DeserializeOwned>(&self, call: &Operation) -> Result<T, ClientError> {
-        if self.state().endpoints.len() == 1 {
+    /// Like `call`, for a plain-text response.
+    pub(crate) async fn call_text(&self, call: &Operation) -> Result<String, ClientError> {
+        Ok(String::from_utf8_lossy(&self.send(call).await?.body).into_owned())
+    }
+
+    /// Runs a membership change or leadership transfer. Most of these cannot be retried after a timeout, so first find a node that is up and reaches the leader.
+    pub(crate) async fn call_admin<T: DeserializeOwned>(&self, call: &Operation) -> Result<T, ClientError> {
+        if self.endpoints().len() == 1 {
             return self.call(call).await;
         }
-        let began = Instant::now();
+        let started = Instant::now();
         let (endpoint, _) = self.best_status().await?;
-        self.state().endpoints.prefer(&endpoint);
-        let call_timeout = self.call_timeout.map(|timeout| timeout.saturating_sub(began.elapsed()));
+        self.state().balancer.prefer(&endpoint);
+        let call_timeout = self.call_timeout.map(|timeout| timeout.saturating_sub(started.elapsed()));
         Client { call_timeout, ..self.clone() }.call(call).await
     }
 
     /// All endpoints, starting with `first` (`HOST:PORT`).
     pub(crate) fn endpoints_from(&self, first: &str) -> Vec<Endpoint> {
-        let mut all = self.state().endpoints.others("");
-        all.sort_by_key(|(_, endpoint)| endpoint.authority() != first);
-        all.into_iter().map(|(_, endpoint)| endpoint).collect()
+        let mut all = self.endpoints().to_vec();
+        all.sort_by_key(|endpoint| endpoint.authority() != first);
+        all
     }
 
     /// How long a watch tries to reconnect: the call timeout, or 30 s without one.
@@ -169,7 +173,6 @@ impl Client {
         self.call_timeout.unwrap_or(Duration::from_secs(30))
     }
 
-    /// The delays between attempts.
     pub(crate) fn retry_policy(&self) -> &RetryPolicy {
         &self.shared.retry
     }
@@ -179,23 +182,23 @@ impl Client {
         self.shared.generate_keys
     }
 
-    /// Direct access to the HTTP connections, for streamed answers (backups and the change feed).
+    /// For streamed responses, which bypass the retry loop.
     pub(crate) fn transport(&self) -> &Transport {
         &self.shared.transport
     }
 
-    /// Fetches the cluster status, and returns it with the endpoint that sent it.
-    /// If the answering node cannot reach the leader, this asks all other endpoints in parallel and picks the most complete answer.
+    /// Returns the cluster status and the endpoint it came from. If that node cannot reach the leader, asks all other endpoints in parallel and picks the most complete view.
     pub(crate) async fn best_status(&self) -> Result<(String, ClusterStatus), ClientError> {
-        let call = status_call();
-        let first = self.response(&call).await?;
-        let status: ClusterStatus = read(&call, &first)?;
+        // On this route `timeout` is how long the node waits for its peers.
+        let call = Operation::get(&["v1", "cluster"]).without_timeout();
+        let first = self.send(&call).await?;
+        let status: ClusterStatus = decode(&call, &first)?;
         let mut responses = vec![(first.endpoint, status)];
         if !responses[0].1.reach().0 {
             let mut in_flight = InFlight::default();
             let time = CallTime { elapsed: Duration::ZERO, left: Some(STATUS_TIMEOUT) };
             let (transport, call) = (&self.shared.transport, &call);
-            let others = self.state().endpoints.others(&responses[0].0);
+            let others = self.state().balancer.others(&responses[0].0);
             for (position, endpoint) in others {
                 in_flight.push(position, async move {
                     let result = transport.send(&endpoint, call, time, &LastReceived::default()).await;
@@ -204,27 +207,26 @@ impl Client {
             }
             while !in_flight.is_empty() {
                 if let (_, _, Ok(response)) = in_flight.next().await
-                    && let Ok(status) = read(call, &response)
+                    && let Ok(status) = decode(call, &response)
                 {
                     responses.push((response.endpoint, status));
                 }
             }
         }
         let best = responses.into_iter().max_by_key(|(_, status)| status.reach());
-        Ok(best.expect("the first answer is in the list"))
+        Ok(best.expect("the first response is in the list"))
     }
 
-    /// Sends a call until an endpoint gives a final answer.
-    pub(crate) async fn response(&self, call: &Operation) -> Result<RawResponse, ClientError> {
+    pub(crate) async fn send(&self, call: &Operation) -> Result<RawResponse, ClientError> {
         self.send_with_retry(call, &mut self.begin_call()).await
     }
 
     /// Starts the clock of a call.
     pub(crate) fn begin_call(&self) -> Attempts {
-        let (began, len) = (Instant::now(), self.state().endpoints.len());
+        let (started, len) = (Instant::now(), self.endpoints().len());
         Attempts {
-            began,
-            deadline: self.call_timeout.and_then(|timeout| began.checked_add(timeout)),
+            started,
+            deadline: self.call_timeout.and_then(|timeout| started.checked_add(timeout)),
             count: 0,
             unknown: false,
             failures: Failures::new(),
@@ -234,14 +236,13 @@ impl Client {
         }
     }
 
-    /// Sends a request until an endpoint gives a final response. The next attempt starts at once after a failure, after a backoff if the round is
-    /// over, and beside the open attempts if they are silent for too long (hedging).
+    /// Sends a request until an endpoint gives a final response. The next attempt starts immediately after a failure, after a backoff at the end of a round, or alongside earlier attempts that have been silent for too long (hedging).
     pub(crate) async fn send_with_retry(
         &self,
         call: &Operation,
         attempts: &mut Attempts,
     ) -> Result<RawResponse, ClientError> {
-        let _open = OpenCall::new(self);
+        let _open = CallGuard::new(self);
         let last_received = LastReceived::default();
         let mut in_flight = InFlight::default();
         // When the next attempt starts. `None`: not before an open attempt ends.
@@ -267,7 +268,7 @@ impl Client {
             attempts.last = position;
             let kind = match result {
                 Ok(response) => {
-                    // Attempts that are still in flight to other endpoints may yet be applied, even if this answer is a refusal.
+                    // Attempts still in flight may yet be applied, even if this response is a refusal.
                     attempts.unknown |= !in_flight.is_empty() && !call.is_read();
                     self.on_success(position, response.is_leader, &in_flight);
                     return final_response(call, response, attempts);
@@ -278,7 +279,7 @@ impl Client {
             let applied = if call.is_read() { WasApplied::No } else { failure.applied() };
             attempts.unknown |= applied == WasApplied::Unknown;
             self.on_failure(attempts, failure);
-            // A call that may not be repeated is never hedged, so no other attempt is open.
+            // Only idempotent calls are hedged, so no other attempt is in flight.
             if !may_retry(applied, call.idempotent) {
                 return Err(attempts.give_up());
             }
@@ -305,7 +306,7 @@ impl Client {
         };
         attempts.count += 1;
         let (transport, time) =
-            (&self.shared.transport, CallTime { elapsed: attempts.began.elapsed(), left: time_left });
+            (&self.shared.transport, CallTime { elapsed: attempts.started.elapsed(), left: time_left });
         in_flight.push(position, async move {
             let result = transport.send(&endpoint, call, time, last_received).await;
             (position, endpoint, result)
@@ -339,46 +340,46 @@ impl Client {
         if matches!(failure.kind, AttemptErrorKind::Problem(429, _)) {
             attempts.tried.fill(true);
         }
-        self.note(attempts.last, &failure);
-        attempts.note(attempts.last, failure);
+        self.record_failure(attempts.last, &failure);
+        attempts.record_failure(attempts.last, failure);
     }
 
-    /// Records that the endpoint at `position` answered a call. Endpoints that got the same call earlier and have not answered count as failed.
+    /// Records a final response. Endpoints that were asked earlier and are still silent count as failed.
     fn on_success(&self, position: usize, is_leader: Option<bool>, in_flight: &InFlight<'_>) {
         let now = self.shared.started.elapsed();
         let mut state = self.state();
         state.waiting_since = Instant::now();
-        state.endpoints.on_response(position);
+        state.balancer.on_response(position);
         match is_leader {
-            Some(true) => state.endpoints.prefer_at(position),
-            Some(false) => state.endpoints.on_refusal(position),
+            Some(true) => state.balancer.prefer_at(position),
+            Some(false) => state.balancer.on_refusal(position),
             None => {}
         }
         state.failures.remove(&position);
         for silent in in_flight.overtaken() {
-            state.endpoints.on_failure(silent, now);
+            state.balancer.on_failure(silent, now);
         }
     }
 
     fn choose(&self, tried: &mut [bool]) -> Option<(usize, Endpoint)> {
         let now = self.shared.started.elapsed();
         let mut state = self.state();
-        let position = state.endpoints.choose(now, tried)?;
+        let position = state.balancer.choose(now, tried)?;
         tried[position] = true;
-        Some((position, state.endpoints.get(position).clone()))
+        Some((position, state.balancer.get(position).clone()))
     }
 
-    fn note(&self, position: usize, failure: &AttemptError) {
+    fn record_failure(&self, position: usize, failure: &AttemptError) {
         let now: Duration = self.shared.started.elapsed();
         let mut state = self.state();
         if failure.trips_breaker() {
-            state.endpoints.on_failure(position, now);
+            state.balancer.on_failure(position, now);
             state.failures.insert(position, failure.clone());
             return;
         }
-        state.endpoints.on_response(position);
+        state.balancer.on_response(position);
         state.failures.remove(&position);
-        state.endpoints.on_refusal(position);
+        state.balancer.on_refusal(position);
         if matches!(&failure.kind, AttemptErrorKind::Problem(_, problem) if problem.code == ProblemCode::Removed)
         {
             state.removed.insert(failure.endpoint.clone());
@@ -386,22 +387,23 @@ impl Client {
     }
 
     fn state(&self) -> MutexGuard<'_, State> {
-        // A poisoned lock is ignored: at worst, the state is out of date and the client asks another endpoint first.
+        // After a panic the state is at worst stale, which only affects the order of endpoints.
         self.shared.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
-/// Reads an answer as `T`.
-pub(crate) fn read<T: DeserializeOwned>(call: &Operation, response: &RawResponse) -> Result<T, ClientError> {
+pub(crate) fn decode<T: DeserializeOwned>(
+    call: &Operation,
+    response: &RawResponse,
+) -> Result<T, ClientError> {
     serde_json::from_slice(&response.body).map_err(|error| ClientError::InvalidResponse {
         endpoint: response.endpoint.clone(),
         detail: format!("status {}: {error}", response.status),
-        applied: call.applied_without_response(),
+        applied: call.applied_if_in_doubt(),
     })
 }
 
-/// Returns `response`, or an error if its body is a [`Problem`].
-/// A refusal becomes `ClientError::Unknown` if an earlier attempt of the call may have been applied.
+/// Turns a problem response into an error. A refusal becomes `Unknown` if an earlier attempt may have been applied.
 fn final_response(
     call: &Operation,
     response: RawResponse,
@@ -421,7 +423,7 @@ fn final_response(
     let problem = match serde_json::from_slice::<Problem>(&body) {
         Ok(problem) => Box::new(problem),
         Err(error) => {
-            let (detail, applied) = (format!("status {status}: {error}"), call.applied_without_response());
+            let (detail, applied) = (format!("status {status}: {error}"), call.applied_if_in_doubt());
             return Err(ClientError::InvalidResponse { endpoint, detail, applied });
         }
     };
@@ -429,31 +431,31 @@ fn final_response(
     Err(if attempts.unknown { error.after_unknown(attempts.count) } else { error })
 }
 
-/// Converts a rejection into a refusal if it has no log index. Such a rejection is about one attempt only, and says nothing about earlier ones.
+/// Converts a rejection that never reached the log into a refusal: it says nothing about earlier attempts.
 pub(crate) fn unlogged_rejection(rejection: &Rejection) -> Option<Problem> {
     let Rejection { code, detail, index: None, .. } = rejection else { return None };
     let detail = format!("a retry was rejected ({}): {detail}", code.as_str());
     Some(Problem::new(
         ProblemCode::Refused,
         detail,
-        "an earlier attempt may have been applied: read the state first",
+        "an earlier attempt may have been applied; check the current state first",
     ))
 }
 
-impl<'a> OpenCall<'a> {
-    fn new(client: &'a Client) -> OpenCall<'a> {
+impl<'a> CallGuard<'a> {
+    fn new(client: &'a Client) -> CallGuard<'a> {
         let mut state = client.state();
-        if state.calls_open == 0 {
+        if state.active_calls == 0 {
             state.waiting_since = Instant::now();
         }
-        state.calls_open += 1;
-        OpenCall(client)
+        state.active_calls += 1;
+        CallGuard(client)
     }
 }
 
-impl Drop for OpenCall<'_> {
+impl Drop for CallGuard<'_> {
     fn drop(&mut self) {
-        self.0.state().calls_open -= 1;
+        self.0.state().active_calls -= 1;
     }
 }
 
@@ -468,9 +470,8 @@ impl Attempts {
         self.deadline.map(|deadline| deadline.saturating_duration_since(Instant::now()))
     }
 
-    /// Records the latest failure of an endpoint. Exception: a timeout does not replace an error answer from the node.
-    /// The error answer is more useful, because the last attempt often times out only because the call's deadline is near.
-    fn note(&mut self, position: usize, failure: AttemptError) {
+    /// Records an endpoint's latest error. A timeout does not replace an error response, because the last attempt often times out only because the call's deadline is near.
+    fn record_failure(&mut self, position: usize, failure: AttemptError) {
         let has_responded = self
             .failures
             .get(&position)
@@ -480,7 +481,7 @@ impl Attempts {
         }
     }
 
-    /// Builds the error for a call whose attempts have all failed. It lists each endpoint's last failure; error answers from nodes come first.
+    /// The error for a call whose attempts have all failed. Error responses come before connection errors.
     fn give_up(&mut self) -> ClientError {
         let (responses, others): (Vec<_>, Vec<_>) = std::mem::take(&mut self.failures)
             .into_values()
@@ -496,8 +497,7 @@ impl Attempts {
     }
 }
 
-/// The client retries a call only if at least this time is left before its deadline.
+/// The minimum time before the deadline for starting a retry.
 const MIN_ATTEMPT_TIME: Duration = Duration::from_millis(200);
-/// The timeout of each status request when the client asks several endpoints in parallel. It is longer than one second, because a node waits up to
-/// one second for its peers before it answers.
+/// The timeout of parallel status requests. A node itself waits up to one second for its peers.
 const STATUS_TIMEOUT: Duration = Duration::from_millis(1_500);

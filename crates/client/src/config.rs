@@ -1,4 +1,4 @@
-//! The settings of a client: endpoints, timeouts, retries.
+//! Client configuration.
 
 use std::time::Duration;
 
@@ -9,46 +9,64 @@ use crate::endpoint::Endpoint;
 use crate::retry::breaker::BreakerPolicy;
 use crate::retry::policy::RetryPolicy;
 
-/// The settings of a client.
+/// Configuration for a [`Client`](crate::Client).
+///
+/// # Examples
+///
+/// ```
+/// use std::time::Duration;
+///
+/// use quorate_client::{Client, ClientConfig, Endpoint};
+///
+/// let endpoints = Endpoint::parse_list("node-1,node-2,node-3")?;
+/// let mut config = ClientConfig::new(endpoints).with_call_timeout(Duration::from_secs(5));
+/// config.hedge_after = Duration::from_millis(500);
+/// let client = Client::new(config)?;
+/// # Ok::<(), quorate_client::ConfigError>(())
+/// ```
 #[derive(Clone, Debug)]
+#[non_exhaustive]
 pub struct ClientConfig {
-    /// Nodes of one cluster. Every node can answer every call. With several endpoints the client works while a node is down.
+    /// Nodes of one cluster. Any node can serve any call; list several to survive a node failure.
     pub endpoints: Vec<Endpoint>,
-    /// The certificates of this client. With them, endpoints without `http://` use TLS.
+    /// The CA and optional client certificate. If set, endpoints without `http://` use TLS.
     pub tls: Option<ClientTls>,
-    /// The token of this client; see [`Token::from_env`]. All endpoints must use TLS or be on this machine.
+    /// A bearer token; see [`Token::from_env`]. Every endpoint must then use TLS or be a loopback address.
     pub token: Option<Token>,
-    /// The time limit for a new connection.
+    /// The timeout for opening a connection. Default: 2 s.
     pub connect_timeout: Duration,
-    /// The timeout of one attempt. It should exceed the node's proposal timeout, so that the client still receives the node's error answer, which
-    /// says whether the proposal was accepted.
+    /// The timeout of one attempt. Default: 12 s.
+    ///
+    /// Keep it above the node's proposal timeout, so that the client receives the node's own error, which says whether the proposal was accepted.
     pub request_timeout: Duration,
-    /// The total timeout of a call, including all retries. `None`: only `retry` limits the call.
-    /// The client sends the remaining time to the node, so that the node can answer before the client gives up.
+    /// The timeout of a call, including all retries. Default: none, so only `retry` limits a call.
+    ///
+    /// The remaining time is sent to the node, so that it can respond before the client gives up.
     pub call_timeout: Option<Duration>,
-    /// If no response data has arrived for this time and the call may be repeated, the client also sends it to the next endpoint, and takes the
-    /// first response. The earlier attempt stays open. So a paused node delays a call by this time and not by `request_timeout`.
-    /// A large request gets one more second for each 256 KiB that the node must receive before it can respond.
+    /// How long an idempotent call may be silent before it is also sent to the next endpoint. Default: 1 s, plus 1 s per 256 KiB of request body.
+    ///
+    /// The first response wins, so a paused node costs this delay rather than `request_timeout`.
     pub hedge_after: Duration,
-    /// Whether the client gives a random idempotency key to each write and batch line that has no request id. Without an id, a write is neither
-    /// retried after a timeout nor hedged. Above 17,000 writes a second the cluster cannot keep the keys long enough (`docs/http.md`, Retries):
-    /// use a session, or turn this off.
+    /// Whether writes and batch lines without a request id get a random idempotency key. Default: true.
+    ///
+    /// A write without an id is neither hedged nor retried after an unknown outcome. Above 17,000 writes per second the cluster cannot keep keys long enough (see "Retries" in `docs/http.md`); use a session or turn this off.
     pub generate_keys: bool,
-    /// The client does not reuse a connection that was idle for this long.
-    /// Keep it below the node's idle timeout, so that no request is sent on a connection that the node is just closing.
+    /// How long an idle connection is kept. Default: 20 s.
+    ///
+    /// Keep it below the node's idle timeout, so that no request is sent on a connection that the node is closing.
     pub idle_timeout: Duration,
-    /// The maximum number of idle connections for each endpoint.
+    /// The maximum number of idle connections per endpoint. Default: 1,024.
     pub max_idle_connections: usize,
-    /// The maximum size of an answer, in bytes.
+    /// The maximum size of a response body in bytes, except for backups and the change feed. Default: 64 MiB.
     pub max_response_bytes: usize,
-    /// The number of retries and the delays between them.
+    /// The number of attempts and the backoff between them.
     pub retry: RetryPolicy,
-    /// The circuit breakers of the endpoints.
+    /// When to stop sending calls to a failing endpoint.
     pub breaker: BreakerPolicy,
 }
 
 impl ClientConfig {
-    /// Creates a client configuration with the given `endpoints` and the defaults for all other settings.
+    /// Creates a configuration with default settings.
     pub fn new(endpoints: Vec<Endpoint>) -> ClientConfig {
         ClientConfig {
             endpoints,
@@ -65,5 +83,33 @@ impl ClientConfig {
             retry: RetryPolicy::default(),
             breaker: BreakerPolicy::default(),
         }
+    }
+
+    /// Sets [`tls`](Self::tls).
+    #[must_use]
+    pub fn with_tls(mut self, tls: ClientTls) -> ClientConfig {
+        self.tls = Some(tls);
+        self
+    }
+
+    /// Sets [`token`](Self::token).
+    #[must_use]
+    pub fn with_token(mut self, token: Token) -> ClientConfig {
+        self.token = Some(token);
+        self
+    }
+
+    /// Sets [`call_timeout`](Self::call_timeout).
+    #[must_use]
+    pub fn with_call_timeout(mut self, call_timeout: Duration) -> ClientConfig {
+        self.call_timeout = Some(call_timeout);
+        self
+    }
+
+    /// Sets [`retry`](Self::retry).
+    #[must_use]
+    pub fn with_retry(mut self, retry: RetryPolicy) -> ClientConfig {
+        self.retry = retry;
+        self
     }
 }

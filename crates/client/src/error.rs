@@ -1,58 +1,76 @@
-//! The errors of a client call, grouped by how the caller should react. Each message says what failed, why, and what to do.
+//! Error types.
+
+use std::time::Duration;
 
 use quorate_api::problem::{Problem, WasApplied};
 
-/// An invalid endpoint.
+use crate::http::is_transient;
+
+/// An invalid [`ClientConfig`](crate::ClientConfig), endpoint or token.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
-#[error("invalid endpoint `{endpoint}`: {reason}")]
-pub struct ConfigError {
-    /// The invalid endpoint, as the user wrote it.
-    pub endpoint: String,
-    /// Why the endpoint is invalid.
-    pub reason: String,
+#[non_exhaustive]
+pub enum ConfigError {
+    /// An endpoint cannot be parsed.
+    #[error("invalid endpoint `{endpoint}`: {reason}")]
+    InvalidEndpoint {
+        /// The text that was given.
+        endpoint: String,
+        /// What is wrong with it.
+        reason: String,
+    },
+    /// The list of endpoints is empty.
+    #[error("at least one endpoint is required")]
+    NoEndpoints,
+    /// This endpoint uses `https://`, but no CA certificate is configured.
+    #[error("{0} requires the cluster's CA certificate")]
+    MissingCa(String),
+    /// A token is configured, but this endpoint is neither encrypted nor on the loopback interface.
+    #[error("refusing to send the token unencrypted to {0}")]
+    InsecureToken(String),
+    /// The token is empty or malformed. The message never includes it.
+    #[error("invalid token: must be printable ASCII without spaces")]
+    InvalidToken,
 }
 
-/// The error of a call.
+/// A failed call. The variants are grouped by how the caller should react; see also [`applied`](Self::applied).
 #[derive(Clone, Debug, thiserror::Error)]
+#[non_exhaustive]
 pub enum ClientError {
-    /// The arguments are invalid. The client sent nothing; the same call always fails.
+    /// An argument is invalid. Nothing was sent, and retrying will not help.
     #[error("{0}")]
     InvalidArgument(String),
-    /// No endpoint accepted the call: it was not applied and never will be. A retry is safe.
+    /// No endpoint accepted the call. It was not applied and never will be, so retrying is safe.
     #[error("{}", join_errors(failures))]
     NotAccepted {
         /// How many requests were sent.
         attempts: u32,
-        /// The failures of the endpoints; see [`AttemptError`].
+        /// The last error of each endpoint.
         failures: Vec<AttemptError>,
     },
-    /// A request was sent and no answer came back: the call may have been applied. Retry only with the same request id.
-    #[error(
-        "the outcome is unknown: the call may have been applied (last failure: {})",
-        join_errors(failures)
-    )]
+    /// The write may have been applied. Retry it only with the same request id.
+    #[error("outcome unknown: the write may have been applied (last error: {})", join_errors(failures))]
     Unknown {
         /// How many requests were sent.
         attempts: u32,
-        /// The failures of the endpoints; see [`AttemptError`].
+        /// The last error of each endpoint.
         failures: Vec<AttemptError>,
     },
-    /// A node refused the call. A retry would be refused too.
+    /// A node returned an error that retrying will not fix.
     #[error("{}", problem.detail)]
     Refused {
         /// The address of the node.
         endpoint: String,
         /// The HTTP status.
         status: u16,
-        /// The error document of the node, with the reason for the refusal.
+        /// The node's error response.
         problem: Box<Problem>,
     },
-    /// The answer does not come from a Quorate server. A write may have been applied.
-    #[error("{endpoint} did not answer as a Quorate server does: {detail}")]
+    /// The response could not be parsed, e.g. because the endpoint is not a Quorate node.
+    #[error("invalid response from {endpoint}: {detail}")]
     InvalidResponse {
-        /// The address that sent the malformed answer.
+        /// The address that sent the response.
         endpoint: String,
-        /// Why the answer could not be parsed.
+        /// The parse error.
         detail: String,
         /// Whether the call may have been applied.
         applied: WasApplied,
@@ -86,50 +104,63 @@ impl ClientError {
         }
     }
 
-    /// Advice for the user.
-    pub fn hint(&self) -> Option<String> {
+    /// The node's error response that explains this error, if there is one.
+    ///
+    /// Always `None` for [`Unknown`](Self::Unknown): a response only describes one attempt, and an earlier one may have been applied.
+    pub fn problem(&self) -> Option<&Problem> {
         match self {
-            ClientError::NotAccepted { failures, .. } => failures.first().and_then(AttemptError::hint),
-            // Do not use the last failure's hint: it describes only the last attempt, and an earlier attempt may have been applied.
-            ClientError::Unknown { .. } => {
-                Some("it may have been applied: look at the state before you repeat it".to_owned())
+            ClientError::Refused { problem, .. } => Some(problem),
+            ClientError::NotAccepted { failures, .. } => {
+                let AttemptErrorKind::Problem(_, problem) = &failures.first()?.kind else { return None };
+                Some(problem)
             }
-            ClientError::Refused { problem, .. } => Some(problem.hint.clone()),
-            ClientError::InvalidArgument(_) => None,
-            ClientError::InvalidResponse { .. } => Some(
-                "is another program listening there? the client port of Quorate is 7480 by default"
-                    .to_owned(),
-            ),
+            ClientError::InvalidArgument(_)
+            | ClientError::Unknown { .. }
+            | ClientError::InvalidResponse { .. } => None,
+        }
+    }
+
+    /// A human-readable suggestion for what to do next.
+    pub fn hint(&self) -> Option<&str> {
+        match self {
+            ClientError::Unknown { .. } => Some("check the current state before you retry"),
+            ClientError::InvalidResponse { .. } => {
+                Some("check that the endpoint is a Quorate client port (7480 by default)")
+            }
+            ClientError::InvalidArgument(_)
+            | ClientError::NotAccepted { .. }
+            | ClientError::Refused { .. } => self.problem().map(|problem| problem.hint.as_str()),
         }
     }
 }
 
-/// The last failure of an endpoint. If several endpoints failed in the same way, one `AttemptError` names all of them.
+/// Why an attempt failed. Endpoints that failed in the same way share one value.
 #[derive(Clone, Debug, thiserror::Error)]
 #[error("{}", self.text())]
 pub struct AttemptError {
     /// `HOST:PORT`, or several separated by commas.
     pub endpoint: String,
-    /// The kind of failure.
+    /// What went wrong.
     pub kind: AttemptErrorKind,
 }
 
-/// The kinds of failures of one request.
+/// The ways in which one attempt can fail.
 #[derive(Clone, PartialEq, Eq, Debug)]
+#[non_exhaustive]
 pub enum AttemptErrorKind {
-    /// The connection was refused: no program listens at this address.
+    /// Nothing is listening at the address. The request was not sent.
     ConnectionRefused,
-    /// The client could not connect, for a reason other than "connection refused". The text is the reason.
+    /// The connection failed for another reason, such as DNS or TLS. The request was not sent.
     Unreachable(String),
-    /// No answer arrived in time. The value is the timeout in milliseconds.
-    TimedOut(u128),
-    /// The connection broke after the request was sent.
+    /// No response arrived within this timeout.
+    TimedOut(Duration),
+    /// The connection was lost after the request may have been sent.
     ConnectionLost(String),
-    /// The answer exceeds the client's size limit. The value is that limit in bytes.
+    /// The response body exceeds this limit, in bytes.
     ResponseTooLarge(usize),
-    /// The node answered that it cannot serve the request now.
+    /// The node responded with this HTTP status and error.
     Problem(u16, Box<Problem>),
-    /// An error status that does not come from a Quorate server, for example from a proxy.
+    /// An HTTP error status without a Quorate error body, e.g. from a proxy.
     Status(u16),
 }
 
@@ -146,7 +177,7 @@ impl AttemptError {
         }
     }
 
-    /// Whether the failure counts for the endpoint's circuit breaker. Connection errors and timeouts count; error answers do not.
+    /// Connection errors and timeouts count against the circuit breaker; error responses do not.
     pub(crate) fn trips_breaker(&self) -> bool {
         match self.kind {
             AttemptErrorKind::ConnectionRefused
@@ -159,7 +190,7 @@ impl AttemptError {
         }
     }
 
-    /// Adds this failure to `failures`. If the list has an entry with an equal `kind`, only the endpoint's address is appended to that entry.
+    /// Adds this error to `failures`, merging it with an equal error of another endpoint.
     pub(crate) fn add_to(self, failures: &mut Vec<AttemptError>) {
         match failures.iter_mut().find(|known| known.kind == self.kind) {
             Some(known) => known.endpoint = format!("{}, {}", known.endpoint, self.endpoint),
@@ -170,38 +201,46 @@ impl AttemptError {
     fn text(&self) -> String {
         let endpoint = &self.endpoint;
         match &self.kind {
-            AttemptErrorKind::ConnectionRefused => format!("no listener at {endpoint} (connection refused)"),
+            AttemptErrorKind::ConnectionRefused => {
+                format!("cannot connect to {endpoint}: connection refused")
+            }
             AttemptErrorKind::Unreachable(reason) => format!("cannot connect to {endpoint}: {reason}"),
-            AttemptErrorKind::TimedOut(ms) => format!("{endpoint} did not answer within {ms} ms"),
+            AttemptErrorKind::TimedOut(timeout) => {
+                format!("{endpoint} did not respond within {} ms", timeout.as_micros().div_ceil(1_000).max(1))
+            }
             AttemptErrorKind::ConnectionLost(reason) => {
-                format!("the connection to {endpoint} broke: {reason}")
+                format!("lost the connection to {endpoint}: {reason}")
             }
             AttemptErrorKind::ResponseTooLarge(max_bytes) => {
-                format!("the answer of {endpoint} is larger than {max_bytes} bytes")
+                format!("the response from {endpoint} exceeds {max_bytes} bytes")
             }
             AttemptErrorKind::Problem(_, problem) => format!("{endpoint}: {}", problem.detail),
-            AttemptErrorKind::Status(status) => format!("{endpoint} answered with HTTP status {status}"),
-        }
-    }
-
-    fn hint(&self) -> Option<String> {
-        match &self.kind {
-            AttemptErrorKind::ConnectionRefused | AttemptErrorKind::Unreachable(_) => Some(
-                "is `quorate dev` or `quorate server` running? name other nodes with --endpoint or QUORATE_ENDPOINTS"
-                    .to_owned(),
-            ),
-            AttemptErrorKind::Problem(_, problem) => Some(problem.hint.clone()),
-            AttemptErrorKind::TimedOut(_)
-            | AttemptErrorKind::ConnectionLost(_)
-            | AttemptErrorKind::ResponseTooLarge(_)
-            | AttemptErrorKind::Status(_) => None,
+            AttemptErrorKind::Status(status) => format!("{endpoint} responded with HTTP status {status}"),
         }
     }
 }
 
 fn join_errors(failures: &[AttemptError]) -> String {
     if failures.is_empty() {
-        return "there was no time left to send the request".to_owned();
+        return "the timeout expired before the request was sent".to_owned();
     }
     failures.iter().map(AttemptError::to_string).collect::<Vec<_>>().join("; ")
+}
+
+/// Converts the error of one batch line.
+impl From<Problem> for ClientError {
+    fn from(problem: Problem) -> ClientError {
+        let (status, problem) = (problem.meaning().status, Box::new(problem));
+        let endpoint = "the cluster".to_owned();
+        if !is_transient(&problem) {
+            return ClientError::Refused { endpoint, status, problem };
+        }
+        let failure = AttemptError { endpoint, kind: AttemptErrorKind::Problem(status, problem) };
+        let (attempts, is_unknown) = (1, failure.applied() != WasApplied::No);
+        let failures = vec![failure];
+        match is_unknown {
+            true => ClientError::Unknown { attempts, failures },
+            false => ClientError::NotAccepted { attempts, failures },
+        }
+    }
 }

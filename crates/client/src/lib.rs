@@ -1,27 +1,35 @@
-//! quorate-client: a client of a Quorate cluster over HTTP/JSON.
+//! An async HTTP client for a Quorate cluster.
 //!
-//! The client keeps connections, prefers the leader, avoids endpoints that failed, and retries with growing random delays. **A call that may have been
-//! applied is repeated only with the same request id**, so no retry is applied twice. Each error has a commit status: not accepted, unknown, or applied.
+//! [`Client`] pools connections, prefers the leader, fails over between endpoints and retries with
+//! exponential backoff. **A write that may have been applied is only ever retried with the same
+//! request id**, so it takes effect at most once. Every error reports whether the write
+//! [was applied](ClientError::applied).
 //!
-//! *Knows nothing of* the command line, consensus, or the meaning of a definition.
+//! # Examples
 //!
 //! ```no_run
-//! # async fn example() -> Result<(), Box<dyn std::error::Error>> {
-//! use quorate_api::proposal::Propose;
-//! use quorate_client::{Client, ClientConfig, Endpoint, RequestId, WriteOptions};
+//! use quorate_client::api::outcome::Outcome;
+//! use quorate_client::api::proposal::Propose;
+//! use quorate_client::{Client, ClientConfig, Endpoint, WriteOptions};
 //!
-//! let endpoints = Endpoint::parse_list("http://127.0.0.1:7480,http://127.0.0.1:7490")?;
+//! # async fn example() -> Result<(), Box<dyn std::error::Error>> {
+//! let endpoints = Endpoint::parse_list("127.0.0.1:7480,127.0.0.1:7490")?;
 //! let client = Client::new(ClientConfig::new(endpoints))?;
+//!
 //! let start = Propose { event: Some("start".to_owned()), ..Propose::default() };
-//! let options = WriteOptions { request_id: Some(RequestId::random()), ..WriteOptions::default() };
-//! let answer = client.propose("lifecycle", "job-1", &start, &options).await?;
-//! println!("{:?}", answer.outcome);
+//! let response = client.propose("lifecycle", "job-1", &start, &WriteOptions::default()).await?;
+//! match response.outcome {
+//!     Outcome::Rejected(rejection) => println!("rejected: {}", rejection.detail),
+//!     outcome => println!("{}", outcome.label()),
+//! }
 //! # Ok(())
 //! # }
 //! ```
 //!
-//! Reading order: `client` (the loop of attempts), `retry` and `breaker` (its rules), `endpoint` (the choice of the endpoint), `transport` (one HTTP
-//! exchange), `calls` (the routes), `batch` and `watch` (many proposals, the feed), `download` (backups), `signing`, `error`.
+//! # Source layout
+//!
+//! `operations` has one method per API operation. Each builds an `http::Operation` and passes it to
+//! the retry loop in `client`, which picks an `endpoint` and follows the rules in `retry`.
 
 mod auth;
 mod client;
@@ -32,18 +40,21 @@ mod http;
 mod operations;
 mod retry;
 
-pub use auth::signing::{SignedProposal, SigningKey};
+pub use auth::signing::{KeyError, SignedProposal, SigningKey};
 pub use auth::token::Token;
 pub use client::Client;
 pub use config::ClientConfig;
-pub use endpoint::{Endpoint, Endpoints};
+pub use endpoint::Endpoint;
 pub use error::{AttemptError, AttemptErrorKind, ClientError, ConfigError};
 pub use operations::backup::Download;
-pub use operations::batch::{MAX_BATCH_LEN, Pipeline};
+pub use operations::batch::{MAX_BATCH_BYTES, MAX_BATCH_LEN};
+pub use operations::options::{
+    DefinitionFormat, DiagramFormat, HistoryQuery, ListQuery, PageQuery, RequestId, WriteOptions, random_id,
+};
+pub use operations::pipeline::Pipeline;
 pub use operations::watch::Watch;
-pub use operations::{DefinitionFormat, ListQuery, RequestId, WriteOptions, encode};
-/// The types of the HTTP interface.
+/// Request and response types.
 pub use quorate_api as api;
 pub use quorate_tls::{ClientTls, TlsError};
 pub use retry::breaker::{Breaker, BreakerPolicy, BreakerState};
-pub use retry::policy::{Jitter, RetryPolicy, may_retry, random_id};
+pub use retry::policy::{Jitter, RetryPolicy};

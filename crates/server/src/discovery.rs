@@ -39,7 +39,9 @@ pub(crate) async fn run(node: Node<Registry>, seed: String, tls: Option<Tls>) {
 async fn ask(node: &Node<Registry>, seed: &str, tls: Option<&Tls>) -> Result<ClusterStatus, String> {
     let endpoint = Endpoint::parse(seed).map_err(|error| error.to_string())?;
     let (tls, retry) = (tls.map(Tls::api_client), RetryPolicy::never());
-    let client = Client::new(ClientConfig { tls, retry, ..ClientConfig::new(vec![endpoint]) });
+    let mut config = ClientConfig::new(vec![endpoint]).with_retry(retry);
+    config.tls = tls;
+    let client = Client::new(config);
     let client = client.map_err(|error| error.to_string())?;
     let status = client.cluster().await.map_err(|error| error.to_string())?;
     if status.cluster != node.cluster_id().map(|id| id.to_string()) {

@@ -286,16 +286,12 @@ fn deepest(error: &dyn std::error::Error) -> String {
     last.to_string()
 }
 
-const RETRY: RetryPolicy = RetryPolicy {
-    max_attempts: u32::MAX,
-    base_delay: Duration::from_millis(200),
-    max_delay: Duration::from_secs(30),
-};
-const BREAKER: BreakerPolicy = BreakerPolicy {
-    max_failures: 8,
-    base_open_time: Duration::from_secs(10),
-    max_open_time: Duration::from_secs(60),
-};
+const RETRY: RetryPolicy = RetryPolicy::new()
+    .with_max_attempts(u32::MAX)
+    .with_backoff(Duration::from_millis(200), Duration::from_secs(30));
+const BREAKER: BreakerPolicy = BreakerPolicy::new()
+    .with_max_failures(8)
+    .with_open_time(Duration::from_secs(10), Duration::from_secs(60));
 /// The interval in which the leader looks for changed webhooks.
 const LOOK_INTERVAL: Duration = Duration::from_millis(200);
 /// The interval at which the leader records a webhook's delivery progress in the replicated state.

@@ -104,13 +104,14 @@ async fn ask_rust(
     let text = |name: &str| a[name].as_str().unwrap_or_default().to_owned();
     let (machine, id, event) = (text("machine"), text("id"), a["event"].as_str().map(str::to_owned));
     let key = a["key"].as_str().map(|key| RequestId::Key(key.to_owned()));
-    let options =
-        WriteOptions { request_id: key.or_else(|| Some(RequestId::random())), ..WriteOptions::default() };
+    let options = WriteOptions::default().with_request_id(key.unwrap_or_else(RequestId::random));
     match call {
         "connect" => {
             let endpoints = Endpoint::parse_list(&text("endpoints")).expect("addresses");
             let call_timeout = a["timeout_ms"].as_u64().map(Duration::from_millis);
-            let config = ClientConfig { call_timeout, ..ClientConfig::new(endpoints) };
+            let mut config = ClientConfig::new(endpoints);
+            config.call_timeout = call_timeout;
+            *watch = None;
             *client = quorate_client::Client::new(config).expect("a client");
             Value::Null
         }
@@ -136,7 +137,7 @@ async fn ask_rust(
         }
         "get" => told(client.instance(&machine, &id).await),
         "list" => {
-            let query = ListQuery { state: Some(text("state")), limit: Some(1_000), ..ListQuery::default() };
+            let query = ListQuery::default().with_state(text("state")).with_limit(1_000);
             told(client.list(&machine, &query).await.map(|page| page.instances))
         }
         "count" => told(client.count(&machine).await.map(|count| count.states)),
@@ -148,8 +149,8 @@ async fn ask_rust(
         }
         "watch" => {
             let filter = EventFilter { machine: Some(machine), ..EventFilter::default() };
-            let position = text("position").parse().ok();
-            let watch = watch.get_or_insert_with(|| client.watch(filter, position));
+            let position = text("position").parse().expect("a position");
+            let watch = watch.get_or_insert_with(|| client.watch_from(filter, position));
             let mut events = Vec::new();
             for _ in 0..a["count"].as_u64().expect("a number") {
                 events.push(told(watch.next().await));
@@ -226,7 +227,7 @@ async fn behaves(client: &mut Driver, cluster: &mut Cluster) {
     let applied = client.ask("apply", json!({ "machine": "job", "definition": JOB })).await;
     assert_eq!(applied["created"], true, "{applied}");
     let own = connect_patiently(&cluster.endpoints());
-    let mut first = own.watch(EventFilter::default(), None);
+    let mut first = own.watch(EventFilter::default());
     let create = |id: usize| json!({ "machine": "job", "id": id.to_string(), "context": { "url": "u" }, "key": format!("k{id}") });
     // Get a position in the change feed before any job exists: create an unrelated instance and watch for its event. Repeat
     // until an event arrives, because the watch misses events while it is still connecting.

@@ -251,7 +251,9 @@ pub(crate) async fn changes_so_far(client: &Client, id: &str) -> Option<(Vec<Cha
     let (mut changes, mut rejected) = (Vec::new(), 0);
     let mut from = Some(1);
     while from.is_some() {
-        let page = match client.history("lifecycle", id, from, Some(500)).await {
+        let mut query = quorate_client::HistoryQuery::default().with_limit(500);
+        query.from = from;
+        let page = match client.history("lifecycle", id, &query).await {
             Err(ClientError::Refused { problem, .. }) if problem.code == ProblemCode::InstanceNotFound => {
                 return None;
             }

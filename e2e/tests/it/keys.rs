@@ -14,7 +14,7 @@ use quorate_e2e::{Cluster, Options};
 use crate::load::connect_patiently;
 
 fn keyed(key: String, age: Duration) -> WriteOptions {
-    WriteOptions { request_id: Some(RequestId::Key(key)), age, ..WriteOptions::default() }
+    WriteOptions::default().with_request_id(RequestId::Key(key)).with_age(age)
 }
 
 async fn create(client: &Client, machine: &str, id: &str) {

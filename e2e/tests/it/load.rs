@@ -227,7 +227,7 @@ pub(crate) async fn pause() {
 }
 
 pub(crate) fn with_key(key: String) -> WriteOptions {
-    WriteOptions { request_id: Some(RequestId::Key(key)), ..WriteOptions::default() }
+    WriteOptions::default().with_request_id(RequestId::Key(key))
 }
 
 /// Creates a client. `endpoints` is a comma-separated list of server addresses.
@@ -238,23 +238,19 @@ pub(crate) fn connect(endpoints: &str) -> Client {
 /// A client of these endpoints with up to 40 attempts for each call: the leader may change at any moment, and on a slow
 /// machine the election takes long.
 pub(crate) fn connect_patiently(endpoints: &str) -> Client {
-    connect_with(endpoints, RetryPolicy { max_attempts: 40, ..RetryPolicy::default() })
+    connect_with(endpoints, RetryPolicy::new().with_max_attempts(40))
 }
 
 pub(crate) fn connect_with(endpoints: &str, retry: RetryPolicy) -> Client {
     let endpoints = Endpoint::parse_list(endpoints).expect("addresses");
-    let config = ClientConfig {
-        request_timeout: ATTEMPT,
-        retry,
-        generate_keys: false,
-        ..ClientConfig::new(endpoints)
-    };
+    let mut config = ClientConfig::new(endpoints).with_retry(retry);
+    (config.request_timeout, config.generate_keys) = (ATTEMPT, false);
     Client::new(config).expect("a client")
 }
 
 /// Checks that the state of one node has exactly the acknowledged proposals, in order.
 async fn verify(client: &Client, life: &Life) {
-    let (Life { id, keys }, node) = (life, client.endpoint_list());
+    let (Life { id, keys }, node) = (life, &client.endpoints()[0]);
     let mut seen: Vec<String> = Vec::new();
     let (changes, rejected) = changes(client, id).await;
     assert_eq!(rejected, 0, "{id} at {node}: each proposal was legal, once");

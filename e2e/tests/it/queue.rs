@@ -18,7 +18,7 @@ use crate::load::connect_patiently;
 const JOBS: usize = 40;
 
 fn once() -> WriteOptions {
-    WriteOptions { request_id: Some(RequestId::random()), ..WriteOptions::default() }
+    WriteOptions::default().with_request_id(RequestId::random())
 }
 
 async fn take(client: &Client, wait: Duration) -> Option<Taken> {
@@ -79,7 +79,8 @@ async fn three_workers_finish_every_job_once_although_one_of_them_and_the_leader
     assert_eq!(finished.load(Ordering::Relaxed), JOBS);
     let mut leases_lost = 0;
     for number in 0..JOBS {
-        let page = client.history("job", &format!("{number:03}"), None, None).await.expect("it is there");
+        let page =
+            client.history("job", &format!("{number:03}"), &Default::default()).await.expect("it is there");
         let count = |wanted: fn(&HistoryKind) -> bool| {
             page.records.iter().filter(|record| wanted(&record.what)).count()
         };

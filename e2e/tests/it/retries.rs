@@ -13,7 +13,7 @@ use crate::clients::Driver;
 
 struct Scenario {
     name: &'static str,
-    /// The calls, separated by commas. `batch a b` proposes to the instances `a` and `b`; `batch 1001` to that many different instances.
+    /// The calls, separated by commas. `batch a b` proposes to the instances `a` and `b`; `batch 1001` to that many different instances; `batch 5 of 100 x` adds 100 times `x` to the data of each line.
     calls: &'static str,
     /// The script of each endpoint: one step for each request, and the last step repeats. An empty script is a port without a listener.
     /// See [`Node::respond`] for the steps.
@@ -81,6 +81,16 @@ const SCENARIOS: &[Scenario] = &[
     scenario("a missing line number", "batch a b c", &[&["lines ok skip ok complete"]], "unknown", "1 2 3"),
     scenario("a complete batch that is too short", "batch a b c", &[&["lines ok ok complete"]], "unknown", "1 2 3"),
     scenario("a batch response that is not JSON", "batch a", &[&["html"]], "unknown", "1"),
+    // Splitting.
+    scenario("large lines are split in order", "batch 5 of 100000 x", &[&["ok"]], "[ok*5]", "1 2|3 4|5"),
+    scenario("the size limit counts bytes", "batch 9 of 30000 €", &[&["ok"]], "[ok*9]", ""),
+    scenario("an oversized line is sent by itself", "batch 2 of 300000 x", &[&["ok"]], "[ok*2]", "1|2"),
+    scenario("a retry within a later part", "batch 5 of 100000 x", &[&["ok", "lines ok timed_out complete", "ok"]], "[ok*5]", "1 2|3 4|4|5"),
+    scenario("a refused later part", "batch 5 of 100000 x", &[&["ok", "unauthenticated"]], "[ok*2 no*3]", "1 2|3 4"),
+    scenario("a lost later part", "batch 5 of 100000 x", &[&["ok", "hang_up", "unauthenticated"]], "[ok*2 unknown*2 no]", "1 2|3 4|3 4"),
+    scenario("giving up in a later part", "batch 5 of 100000 x", &[&["ok", "hang_up"]], "[ok*2 unknown*2 no]", ""),
+    // The change feed. `sent` has the position from which each request resumes.
+    scenario("a watch resumes at the last heartbeat and ignores unknown events", "watch", &[&["feed position:4 unknown:5 change:6 position:7 unknown:8", "feed change:9"]], "6 9", "3|7"),
 ];
 
 #[tokio::test(flavor = "multi_thread")]
@@ -117,10 +127,10 @@ async fn check(language: &str) {
         }
         let (results, log) = (results.join(","), log.0.lock().expect("no panic"));
         let sent = if scenario.sent.is_empty() { String::new() } else { log.sent.join("|") };
-        if (&*results, &*sent, log.key_changed) != (scenario.results, scenario.sent, false) {
+        if (&*results, &*sent, log.key_changed) != (scenario.results, scenario.sent, false) || log.oversized {
             failed.push(format!(
-                "{}: {results}; sent: {sent}; key changed: {}",
-                scenario.name, log.key_changed
+                "{}: {results}; sent: {sent}; key changed: {}; oversized: {}",
+                scenario.name, log.key_changed, log.oversized
             ));
         }
     }
@@ -133,6 +143,12 @@ async fn run(driver: &mut Driver, call: &str) -> String {
         Some("committed") => "ok".to_owned(),
         other => other.or(result["applied"].as_str()).map_or_else(|| result.to_string(), str::to_owned),
     };
+    if call == "watch" {
+        let changes =
+            driver.ask(call, json!({ "machine": "m", "position": "00000007-3.0", "count": 2 })).await;
+        let Some(changes) = changes.as_array() else { return word(&changes) };
+        return changes.iter().map(|change| change["index"].to_string()).collect::<Vec<_>>().join(" ");
+    }
     let Some(ids) = call.strip_prefix("batch ") else {
         let fields = match call {
             "apply" => json!({ "machine": "m", "definition": "" }),
@@ -142,6 +158,9 @@ async fn run(driver: &mut Driver, call: &str) -> String {
         };
         return word(&driver.ask(call, fields).await);
     };
+    let (ids, padding) = ids.split_once(" of ").unwrap_or((ids, "0 x"));
+    let (count, text) = padding.split_once(' ').expect("a count and a text");
+    let data = json!({ "padding": text.repeat(count.parse().expect("a number")) });
     let ids: Vec<String> = match ids.parse::<usize>() {
         Ok(count) => (0..count).map(|id| id.to_string()).collect(),
         Err(_) => ids.split(' ').map(str::to_owned).collect(),
@@ -150,7 +169,7 @@ async fn run(driver: &mut Driver, call: &str) -> String {
     let lines = ids
         .iter()
         .zip(1..)
-        .map(|(id, n): (_, u32)| json!({ "machine": "m", "id": id, "event": n.to_string() }));
+        .map(|(id, n): (_, u32)| json!({ "machine": "m", "id": id, "event": n.to_string(), "data": data }));
     let result = driver.ask("propose_all", json!({ "lines": lines.collect::<Vec<_>>() })).await;
     let Some(results) = result.as_array() else { return word(&result) };
     let words = results.iter().zip(1..).map(|(result, number): (_, u32)| match result["event"].as_str() {
@@ -173,6 +192,8 @@ struct Log {
     /// The idempotency key of each event of the current call.
     keys: HashMap<String, String>,
     key_changed: bool,
+    /// Whether a request with several lines exceeded the size limit of a batch.
+    oversized: bool,
 }
 
 /// A scripted endpoint. It serves one request on each connection.
@@ -223,12 +244,16 @@ impl Node {
                 keys.push((line["event"].as_str().expect("an event").to_owned(), line["key"].to_string()));
             }
         }
-        let events: Vec<_> = keys.iter().map(|(event, _)| event.clone()).collect();
+        let mut events: Vec<_> = keys.iter().map(|(event, _)| event.clone()).collect();
+        let oversized = events.len() > 1 && body.len() > quorate_client::MAX_BATCH_BYTES;
+        let from = head[0].split_once("from=00000007-").and_then(|(_, rest)| rest.split_once('.'));
+        events.extend(from.map(|(index, _)| index.to_owned()));
         keys.extend(header("idempotency-key: ").map(|key| (String::new(), key.to_owned())));
         let mut log = self.log.0.lock().expect("no panic");
         for (event, key) in keys {
             log.key_changed |= log.keys.insert(event, key.clone()).is_some_and(|before| before != key);
         }
+        log.oversized |= oversized;
         log.sent.push(events.join(" "));
         self.log.1.notify_all();
         Some(events)
@@ -250,6 +275,7 @@ impl Node {
                 let pause = Duration::from_millis(if step == "trickle" { 40 } else { 0 });
                 return stream_lines(stream, &("ok ".repeat(events.len()) + "complete"), events, pause);
             }
+            ("feed", words) => (200, "text/event-stream", words.split(' ').map(feed_event).collect()),
             ("bad_gateway", _) => (502, "text/html", "<html>bad gateway</html>\n".to_owned()),
             ("html", _) => (200, "text/html", "<html>hello</html>\n".to_owned()),
             (name, _) => {
@@ -263,6 +289,22 @@ impl Node {
         };
         let length = body.len();
         stream.write_all(format!("HTTP/1.1 {status} X\r\n{HEADERS}content-type: {kind}\r\ncontent-length: {length}\r\n\r\n{body}").as_bytes())
+    }
+}
+
+/// The server-sent event for `KIND:INDEX`. An `unknown` event looks like a change, except for its name.
+fn feed_event(word: &str) -> String {
+    let (kind, index) = word.split_once(':').expect("KIND:INDEX");
+    let position = format!("00000007-{index}.0");
+    let change = format!(
+        r#"{{"position":"{position}","machine":"m","id":"a","outcome":"created","to":"A","revision":1,"version":1,"index":{index},"term":1,"time_ms":1}}"#
+    );
+    match kind {
+        "change" => format!("id: {position}\ndata: {change}\n\n"),
+        "position" => {
+            format!("event: position\nid: {position}\ndata: {}\n\n", json!({ "position": position }))
+        }
+        _ => format!("event: future\ndata: {change}\n\nevent: other\ndata: not JSON\n\n"),
     }
 }
 

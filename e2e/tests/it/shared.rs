@@ -153,8 +153,7 @@ impl Worker {
                 // Acknowledge all earlier requests of the session: the client has received their answers or has given up on them.
                 let (session, sequence) = (self.session, self.requests);
                 let request = SessionRequest { session, sequence, acknowledged: sequence - 1 };
-                let options =
-                    WriteOptions { request_id: Some(RequestId::Session(request)), ..WriteOptions::default() };
+                let options = WriteOptions::default().with_request_id(RequestId::Session(request));
                 if self.session_is_open { (known, options) } else { (Known::No, WriteOptions::default()) }
             }
             Known::Key => (known, with_key(format!("all-{}-{}", self.number, self.requests))),
@@ -187,7 +186,8 @@ impl Worker {
     /// Reads the history of an instance, and records the state after its last change as the result of a read.
     async fn read_history(&mut self, client: &Client, id: &str) {
         self.process.call(id, Call::Read);
-        let page = client.history("lifecycle", id, None, Some(1_000)).await;
+        let page =
+            client.history("lifecycle", id, &quorate_client::HistoryQuery::default().with_limit(1_000)).await;
         let last = page.ok().filter(|page| page.next.is_none()).and_then(|page| {
             page.records.iter().rev().find_map(|record| match &record.what {
                 HistoryKind::Created { to }
@@ -207,7 +207,7 @@ impl Worker {
         for (process, id) in self.listed.iter().zip(&ids) {
             process.call(id, Call::Read);
         }
-        let page = client.list("lifecycle", &ListQuery { limit: Some(1_000), ..ListQuery::default() }).await;
+        let page = client.list("lifecycle", &ListQuery::default().with_limit(1_000)).await;
         for (process, id) in self.listed.iter().zip(&ids) {
             let told = page.as_ref().ok().and_then(|page| {
                 let found = page.instances.iter().find(|instance| instance.id == *id);

@@ -3,6 +3,7 @@
 use quorate_api::cluster::{AddMember, ClusterStatus, Member, MemberChanged};
 use quorate_api::diagnosis::findings;
 use quorate_api::meaning::Exit;
+use quorate_client::Endpoint;
 
 use crate::context::Context;
 use crate::error::CliError;
@@ -103,8 +104,8 @@ async fn add(context: &mut Context, add: &AddMember) -> Result<Exit, CliError> {
             context.output.table(&["NODE", "PEER", "CLUSTER"], vec![row])?;
         }
     }
-    let (id, peer, endpoints) = (added.id, &add.peer, context.client.endpoint_list());
-    let member = endpoints.split(',').next().unwrap_or_default();
+    let (id, peer) = (added.id, &add.peer);
+    let member = context.client.endpoints().first().map(Endpoint::authority).unwrap_or_default();
     note(&format!(
         "start the node: quorate server --join {member} --id {id} --listen-peer {peer} --listen-api HOST:PORT --data-dir EMPTY-DIRECTORY\n\
          if node {id} has run before, it needs its old data directory; if that directory is lost, add a new node with --replaces {id}"
@@ -134,7 +135,11 @@ fn tell(context: &mut Context, changed: &MemberChanged, what: &str) -> Result<Ex
 
 /// `cluster transfer`. It fails if another node than the chosen one became the leader.
 async fn transfer(context: &mut Context, node: Option<u64>) -> Result<Exit, CliError> {
-    let now = context.client.transfer(node).await.map_err(CliError::from_write)?;
+    let now = match node {
+        Some(node) => context.client.transfer_leadership_to(node).await,
+        None => context.client.transfer_leadership().await,
+    };
+    let now = now.map_err(CliError::from_write)?;
     match context.output.format {
         OutputFormat::Json | OutputFormat::Jsonl => context.output.value(&now)?,
         OutputFormat::Table => {

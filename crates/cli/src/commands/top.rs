@@ -6,7 +6,7 @@ use quorate_api::cluster::{ClusterStatus, Member};
 use quorate_api::diagnosis::{best, findings};
 use quorate_api::meaning::Exit;
 use quorate_api::text::plain;
-use quorate_client::{Client, ClientConfig};
+use quorate_client::{Client, PageQuery};
 
 use crate::commands::cluster::role;
 use crate::error::CliError;
@@ -41,7 +41,7 @@ struct Sample {
 pub(crate) async fn run(output: &mut Output, global: &GlobalArgs, args: &TopArgs) -> Result<Exit, CliError> {
     let config = global.client()?;
     let timeout = global.timeout(TIMEOUT + lookup_time(&config))?;
-    let client = Client::new(ClientConfig { call_timeout: Some(timeout), ..config.clone() })?;
+    let client = Client::new(config.clone().with_call_timeout(timeout))?;
     let (mut before, mut updates) = (None, 0);
     // A rate needs two samples of the commit index, so take one before the first update.
     if output.is_table()
@@ -58,7 +58,7 @@ pub(crate) async fn run(output: &mut Output, global: &GlobalArgs, args: &TopArgs
                 let rate = rate(&mut before, status);
                 let mut lines = vec![summary(status, rate), String::new()];
                 lines.extend(output.table_lines(&HEAD, rows(status)));
-                if let Ok(page) = client.machines(Some(MACHINES_LEN), None).await {
+                if let Ok(page) = client.machines(&PageQuery::default().with_limit(MACHINES_LEN)).await {
                     let rows = page.machines.into_iter().map(|one| vec![one.machine, number(one.instances)]);
                     lines.push(String::new());
                     lines.extend(output.table_lines(&["MACHINE", "INSTANCES"], rows.collect()));

@@ -29,7 +29,10 @@ pub(crate) async fn run(context: &mut Context, args: WatchArgs) -> Result<Exit, 
     let WatchArgs { target, state, from } = args;
     let filter = filter(target.as_deref(), state)?;
     warn_unknown_names(context, &filter).await;
-    let mut watch = context.client.watch(filter, from);
+    let mut watch = match from {
+        Some(position) => context.client.watch_from(filter, position),
+        None => context.client.watch(filter),
+    };
     let mut is_first = true;
     let mut signals = Signals::new()?;
     let ended = loop {

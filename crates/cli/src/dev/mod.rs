@@ -192,10 +192,8 @@ async fn start(args: &DevArgs) -> Result<Cluster, CliError> {
     };
     let certs = if args.tls { Some(certificates(args)?) } else { None };
     let endpoints = members.iter().map(|(_, [api, _])| format!("{scheme}://{api}")).collect::<Vec<_>>();
-    let client = ClientConfig {
-        tls: certs.as_ref().map(|certs| ClientTls::open(&certs.join("client-dev"))).transpose()?,
-        ..ClientConfig::new(Endpoint::parse_list(&endpoints.join(","))?)
-    };
+    let mut client = ClientConfig::new(Endpoint::parse_list(&endpoints.join(","))?);
+    client.tls = certs.as_ref().map(|certs| ClientTls::open(&certs.join("client-dev"))).transpose()?;
     let mut nodes = Vec::new();
     for (id, addresses) in &members {
         let settings = write_settings(args, *id, &members, certs.as_deref())?;

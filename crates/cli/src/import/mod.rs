@@ -55,11 +55,9 @@ pub(crate) struct ImportArgs {
 /// An import fails after this time without any answer, unless the user chose another time.
 const DEFAULT_TIMEOUT: Duration = Duration::from_secs(60);
 /// The retry policy of an import: unlimited attempts, because `--timeout` limits the time without an answer.
-const RETRY_FOREVER: RetryPolicy = RetryPolicy {
-    max_attempts: u32::MAX,
-    base_delay: Duration::from_millis(20),
-    max_delay: Duration::from_millis(500),
-};
+const RETRY_FOREVER: RetryPolicy = RetryPolicy::new()
+    .with_max_attempts(u32::MAX)
+    .with_backoff(Duration::from_millis(20), Duration::from_millis(500));
 
 pub(crate) async fn run(
     context: &mut Context,

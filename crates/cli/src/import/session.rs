@@ -106,8 +106,7 @@ impl Session {
 
     /// The newest definition of the machine.
     pub(crate) async fn definition(&self) -> Result<MachineDefinition, CliError> {
-        let asked =
-            self.send_with_retry(|client| async move { client.machine(&self.machine, None).await }).await?;
+        let asked = self.send_with_retry(|client| async move { client.machine(&self.machine).await }).await?;
         self.watchdog.reset();
         asked.ok_or_else(|| {
             CliError::new(
@@ -174,7 +173,8 @@ impl Session {
             }
             ClientError::InvalidArgument(_)
             | ClientError::Refused { .. }
-            | ClientError::InvalidResponse { .. } => {
+            | ClientError::InvalidResponse { .. }
+            | _ => {
                 let failure = CliError::from(error);
                 let place = line.map(|line| format!("line {line}: ")).unwrap_or_default();
                 Err(CliError { message: format!("{place}{}", failure.message), ..failure })
@@ -255,7 +255,7 @@ mod tests {
             }
         });
         let retry = RetryPolicy::never();
-        let client = Client::new(ClientConfig { retry, ..ClientConfig::new(vec![endpoint]) }).unwrap();
+        let client = Client::new(ClientConfig::new(vec![endpoint]).with_retry(retry)).unwrap();
         let session = Session { client, machine: "m".to_owned(), id: 1, watchdog: Watchdog::new(timeout) };
         let (id, propose) = ("a".to_owned(), Propose::default());
         let row = Row { number: 1, line: 1, id, creates: true, propose, cells: Vec::new() };

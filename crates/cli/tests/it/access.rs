@@ -137,7 +137,7 @@ fn a_token_is_in_no_file_and_in_no_output_but_the_first() {
         .output()
         .expect("the program runs");
     runs.push(Run::of(&open));
-    runs[7].check(2, &["err:would be sent unencrypted", "err:https"]);
+    runs[7].check(2, &["err:refusing to send the token unencrypted", "err:https"]);
     runs.push(ci(&["token", "revoke", "ci"]));
 
     for run in &runs {

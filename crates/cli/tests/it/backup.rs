@@ -118,6 +118,6 @@ fn a_file_is_never_overwritten_by_mistake_and_a_damaged_one_is_named() {
     }
     dev.end("-KILL");
     let refused = quorate(&["backup", "create", "--file", &at("c"), "--endpoint", "127.0.0.1:1"]);
-    refused.check(6, &["err:no listener"]);
+    refused.check(6, &["err:connection refused"]);
     assert!(!dir.path().join("c").exists() && !dir.path().join("c.part").exists(), "nothing is left");
 }

@@ -65,8 +65,8 @@ fn a_wrong_call_ends_with_2_and_says_what_is_wrong() {
         (&["propose", "a/b", "start", "--key", "größe"], "'größe' for '--key <KEY>': may contain only ASCII"),
         (&["get", "über/b"], "only ASCII letters"),
         (&["machine", "list", "-o", "xml"], "table"),
-        (&["machine", "list", "--endpoint", "https://a"], "needs the certificate of the cluster"),
-        (&["machine", "list", "--endpoint", ","], "the list of endpoints is empty"),
+        (&["machine", "list", "--endpoint", "https://a"], "requires the cluster's CA certificate"),
+        (&["machine", "list", "--endpoint", ","], "at least one endpoint"),
         (&["machine", "list", "--timeout", "soon"], "as in 500ms, 10s or 1m"),
         (&["machine", "list", "--timeout", "0"], "longer than 0"),
         (&["dev", "--nodes", "0"], "1..=9"),
@@ -92,7 +92,7 @@ fn the_usage_line_does_not_name_flags_that_the_environment_sets() {
     let usage = run(&["get"], "5s");
     usage.check(2, &["err:Usage: quorate get"]);
     assert!(!usage.stderr.contains("--endpoint"), "{usage:#?}");
-    run(&["machine", "list"], "5s").check(6, &["err:no listener at 127.0.0.1:1"]);
+    run(&["machine", "list"], "5s").check(6, &["err:cannot connect to 127.0.0.1:1"]);
     run(&["machine", "list"], "soon").check(2, &["err:QUORATE_TIMEOUT `soon`"]);
 }
 
@@ -158,7 +158,7 @@ fn without_a_listener_it_ends_with_6_and_says_what_to_do() {
     let socket = TcpSocket::new_v4().expect("a socket");
     socket.bind(SocketAddr::from(([127, 0, 0, 1], 0))).expect("a free port");
     let address = socket.local_addr().expect("a bound socket has an address").to_string();
-    let told = format!("err:no listener at {address} (connection refused)");
+    let told = format!("err:cannot connect to {address}: connection refused");
     for verb in
         [&["machine", "list"][..], &["get", "a/b"], &["propose", "a/b", "start"], &["cluster", "status"]]
     {
@@ -179,9 +179,9 @@ fn the_first_calls_of_an_import_are_repeated_as_long_as_patience_lasts() {
     let file = write(dir.path(), "rows.csv", "id,event\na,start\n");
     let arguments = ["--endpoint", &address, "import", &file, "--machine", "lifecycle", "--timeout"];
     // Regression test: an import waited for a minute without any message.
-    let waiting = "err:waiting: no node answers: no listener at";
+    let waiting = "err:waiting: no node answers: cannot connect to";
     for (patience, words) in [("10ms", "err:no answer for"), ("4", waiting), ("4s", "err:see --timeout")] {
-        quorate(&[&arguments[..], &[patience]].concat()).check(6, &[words, "err:no listener"]);
+        quorate(&[&arguments[..], &[patience]].concat()).check(6, &[words, "err:connection refused"]);
     }
 }
 
@@ -214,8 +214,8 @@ fn a_call_of_an_import_does_not_last_longer_than_the_patience() {
     let dir = tempfile::tempdir().expect("a directory");
     let file = write(dir.path(), "rows.csv", "id,event\na,start\n");
     let run = quorate(&["--endpoint", &address, "import", &file, "--machine", "lifecycle", "--timeout", "1"]);
-    run.check(6, &["err:no answer for", "err:did not answer within"]);
-    let within = run.stderr.split("did not answer within ").nth(1).and_then(|rest| rest.split(' ').next());
+    run.check(6, &["err:no answer for", "err:did not respond within"]);
+    let within = run.stderr.split("did not respond within ").nth(1).and_then(|rest| rest.split(' ').next());
     let within = within.and_then(|ms| ms.parse::<u64>().ok()).expect("the message has the time in ms");
     assert!(within <= 1_000, "{run:#?}");
 }
@@ -225,7 +225,7 @@ fn a_call_of_an_import_does_not_last_longer_than_the_patience() {
 fn a_list_without_an_answer_sends_no_further_request() {
     let (address, requests) = hanging_node();
     let run = quorate(&["--endpoint", &address, "--timeout", "3s", "list", "lifecycle", "--state", "Init"]);
-    run.check(6, &["err:did not answer within"]);
+    run.check(6, &["err:did not respond within"]);
     let requests = requests.lock().expect("no panic holds it").clone();
     assert!(!requests.is_empty(), "the node got the request");
     // While it waits, the command also asks for the status of the cluster.
@@ -247,7 +247,7 @@ fn a_command_that_waits_gives_the_reason_and_ends_in_its_time() {
     let mut line = String::new();
     BufReader::new(child.stderr.take().expect("it is a pipe")).read_line(&mut line).expect("a line comes");
     assert!(
-        line.starts_with(&format!("waiting: no node answers: {address} did not answer within")),
+        line.starts_with(&format!("waiting: no node answers: {address} did not respond within")),
         "{line}"
     );
     assert!(line.contains("gives up after 4s, see --timeout"), "{line}");

@@ -1,12 +1,25 @@
-//! The private key with which a principal signs proposals. Only its owner has it; the cluster has the public key.
+//! Signed proposals. The private key stays with its owner; the cluster only has the public key.
+
+use std::fmt;
 
 use quorate_api::proposal::Propose;
-use quorate_api::signed::{PURPOSE, SignedText, from_hex, to_hex};
-use ring::rand::{SecureRandom as _, SystemRandom};
+use quorate_api::signed::{PURPOSE, SignedText};
 use ring::signature::{Ed25519KeyPair, KeyPair as _};
 use serde::{Deserialize, Serialize};
 
-/// A private key. It has no `Debug`, so that no message shows it.
+/// Why a [`SigningKey`] could not be generated or parsed. The message never includes key material.
+#[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
+#[non_exhaustive]
+pub enum KeyError {
+    /// The operating system's random number generator failed.
+    #[error("the operating system's random number generator failed")]
+    Random,
+    /// The text is not a key file.
+    #[error("not a valid key file")]
+    InvalidFile,
+}
+
+/// An Ed25519 private key for signing proposals. `Debug` omits the secret.
 pub struct SigningKey {
     file: KeyFile,
     pair: Ed25519KeyPair,
@@ -24,7 +37,7 @@ struct KeyFile {
     secret: String,
 }
 
-/// A signed proposal, ready to be sent. It can be sent several times, and is applied once.
+/// A signed proposal. It can be sent any number of times and is applied once.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct SignedProposal {
     pub(crate) machine: String,
@@ -45,36 +58,47 @@ impl SignedProposal {
     }
 }
 
+impl fmt::Debug for SigningKey {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("SigningKey")
+            .field("name", &self.name())
+            .field("public_key", &self.public_key())
+            .finish_non_exhaustive()
+    }
+}
+
 impl SigningKey {
-    /// Makes a new key. [`Client::add_key`](crate::Client::add_key) gives its public key to the cluster.
+    /// Generates a key for the principal `name`. Register it with [`Client::add_key`](crate::Client::add_key).
     ///
     /// # Errors
-    /// If the operating system returns no random bytes.
-    pub fn generate(name: &str) -> Result<SigningKey, String> {
+    ///
+    /// Fails if the operating system's random number generator does.
+    pub fn generate(name: &str) -> Result<SigningKey, KeyError> {
         let mut seed = [0; 32];
-        let filled = SystemRandom::new().fill(&mut seed);
-        filled.map_err(|_| "the operating system returned no random bytes".to_owned())?;
-        let (name, cluster, secret) = (name.to_owned(), String::new(), to_hex(&seed));
+        getrandom::fill(&mut seed).map_err(|_| KeyError::Random)?;
+        let (name, cluster, secret) = (name.to_owned(), String::new(), hex::encode(seed));
         SigningKey::new(KeyFile { name, cluster, secret })
     }
 
-    /// Reads the content of a key file.
+    /// Parses a key file, as written by [`to_text`](Self::to_text).
     ///
     /// # Errors
-    /// If `text` is not a valid key file. The message does not repeat the content.
-    pub fn read(text: &str) -> Result<SigningKey, String> {
-        SigningKey::new(serde_json::from_str(text).map_err(|_| NO_KEY.to_owned())?)
+    ///
+    /// Fails if `text` is not a key file.
+    pub fn parse(text: &str) -> Result<SigningKey, KeyError> {
+        SigningKey::new(serde_json::from_str(text).map_err(|_| KeyError::InvalidFile)?)
     }
 
-    fn new(file: KeyFile) -> Result<SigningKey, String> {
-        let seed: [u8; 32] = from_hex(&file.secret).ok_or(NO_KEY)?;
-        let pair = Ed25519KeyPair::from_seed_unchecked(&seed).map_err(|_| NO_KEY)?;
+    fn new(file: KeyFile) -> Result<SigningKey, KeyError> {
+        let mut seed = [0; 32];
+        hex::decode_to_slice(&file.secret, &mut seed).map_err(|_| KeyError::InvalidFile)?;
+        let pair = Ed25519KeyPair::from_seed_unchecked(&seed).map_err(|_| KeyError::InvalidFile)?;
         Ok(SigningKey { file, pair })
     }
 
-    /// The content of the key file. It is a secret.
+    /// Serializes the key, including its secret.
     pub fn to_text(&self) -> String {
-        let text = serde_json::to_string(&self.file).expect("three texts are always JSON");
+        let text = serde_json::to_string(&self.file).expect("a key file always serializes");
         format!("{text}\n")
     }
 
@@ -85,15 +109,16 @@ impl SigningKey {
 
     /// The public key, in hex.
     pub fn public_key(&self) -> String {
-        to_hex(self.pair.public_key().as_ref())
+        hex::encode(self.pair.public_key().as_ref())
     }
 
     pub(crate) fn set_cluster(&mut self, cluster: String) {
         self.file.cluster = cluster;
     }
 
-    /// Signs a proposal. `key` is the idempotency key. `until_ms` is the expiry time of the proposal, in milliseconds since 1970.
-    /// Signing is deterministic: if you sign again with the same arguments, the cluster treats the proposal as a retry.
+    /// Signs a proposal. `key` is its idempotency key, and `until_ms` its expiry in milliseconds since the Unix epoch.
+    ///
+    /// Signing is deterministic, so the cluster treats a proposal signed again with the same arguments as a retry.
     pub fn sign(
         &self,
         machine: &str,
@@ -113,29 +138,27 @@ impl SigningKey {
             key: key.to_owned(),
             until_ms,
         };
-        let text = serde_json::to_string(&text).expect("texts and numbers are always JSON");
-        let signature = to_hex(self.pair.sign(text.as_bytes()).as_ref());
+        let text = serde_json::to_string(&text).expect("a signed text always serializes");
+        let signature = hex::encode(self.pair.sign(text.as_bytes()).as_ref());
         SignedProposal { machine, id, text, signature }
     }
 }
 
-const NO_KEY: &str = "this is not a key file: `quorate key create NAME` makes one";
-
 #[cfg(test)]
 mod tests {
-    use super::{NO_KEY, SigningKey};
+    use super::{KeyError, SigningKey};
 
     #[test]
-    fn no_error_repeats_a_part_of_a_damaged_key_file() {
+    fn errors_and_debug_output_do_not_leak_the_secret() {
         let good = SigningKey::generate("ann").expect("the system returns random bytes").to_text();
         let secret = good.split('"').nth(11).expect("the last text of the file").to_owned();
         assert_eq!(secret.len(), 64);
         let changed = |to: &str| good.replace(&secret, to);
         let long = format!("{secret}00");
         for bad in [&secret[..62], &long, &secret.replace(&secret[..1], "g"), &format!("{secret}\\u")] {
-            assert_eq!(SigningKey::read(&changed(bad)).err().as_deref(), Some(NO_KEY));
+            assert_eq!(SigningKey::parse(&changed(bad)).err(), Some(KeyError::InvalidFile));
         }
-        assert_eq!(SigningKey::read(&good[..good.len() / 2]).err().as_deref(), Some(NO_KEY));
-        assert!(SigningKey::read(&good).is_ok());
+        assert_eq!(SigningKey::parse(&good[..good.len() / 2]).err(), Some(KeyError::InvalidFile));
+        assert!(!format!("{:?}", SigningKey::parse(&good).expect("a valid file")).contains(&secret));
     }
 }

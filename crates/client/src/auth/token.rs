@@ -1,39 +1,38 @@
-//! The bearer token of a client. No message and no `Debug` output shows it.
+//! Bearer tokens.
 
 use hyper::header::HeaderValue;
 
-/// A token from `quorate token create`. It is sent only over TLS, or to this machine.
+use crate::error::ConfigError;
+
+/// A bearer token from `quorate token create`. It is only sent over TLS or to a loopback address, and `Debug` hides it.
 #[derive(Clone, Debug)]
 pub struct Token(HeaderValue);
 
 impl Token {
-    /// Reads a token.
+    /// Parses a token, ignoring surrounding whitespace.
     ///
     /// # Errors
-    /// If `text` is empty or has characters other than visible ASCII. The message does not quote the text.
-    pub fn parse(text: &str) -> Result<Token, String> {
+    ///
+    /// Fails unless `text` is non-empty printable ASCII.
+    pub fn parse(text: &str) -> Result<Token, ConfigError> {
         let text = text.trim();
         if text.is_empty() || !text.bytes().all(|byte| byte.is_ascii_graphic()) {
-            return Err("a token has only ASCII letters, digits and punctuation; copy the whole output of `quorate token create`".to_owned());
+            return Err(ConfigError::InvalidToken);
         }
-        let mut value = HeaderValue::try_from(format!("Bearer {text}")).map_err(|error| error.to_string())?;
-        // Hide the token: `Debug` prints "Sensitive" instead of the header value.
+        let mut value =
+            HeaderValue::try_from(format!("Bearer {text}")).map_err(|_| ConfigError::InvalidToken)?;
         value.set_sensitive(true);
         Ok(Token(value))
     }
 
-    /// The token in the variable `QUORATE_TOKEN`, if it is set and not empty.
+    /// Reads `QUORATE_TOKEN`. Returns `None` if it is unset or empty.
     ///
     /// # Errors
-    /// As [`Token::parse`].
-    pub fn from_env() -> Result<Option<Token>, String> {
-        match std::env::var_os("QUORATE_TOKEN").filter(|text| !text.is_empty()) {
-            None => Ok(None),
-            Some(text) => {
-                let token = Token::parse(&text.to_string_lossy());
-                token.map(Some).map_err(|reason| format!("invalid QUORATE_TOKEN: {reason}"))
-            }
-        }
+    ///
+    /// See [`Token::parse`].
+    pub fn from_env() -> Result<Option<Token>, ConfigError> {
+        let text = std::env::var_os("QUORATE_TOKEN").filter(|text| !text.is_empty());
+        text.map(|text| Token::parse(&text.to_string_lossy())).transpose()
     }
 
     /// The value of the header `Authorization`.
@@ -50,6 +49,6 @@ mod tests {
     fn a_token_is_never_in_a_message() {
         let token = Token::parse("a-secret\n").expect("it is a token");
         assert!(token.header().as_bytes() == b"Bearer a-secret" && !format!("{token:?}").contains("secret"));
-        assert!(!Token::parse("a secret").expect_err("it has a blank").contains("secret"));
+        assert!(!Token::parse("a secret").expect_err("it has a space").to_string().contains("secret"));
     }
 }

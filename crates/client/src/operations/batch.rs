@@ -1,52 +1,86 @@
-//! Many proposals in one request, and a [`Pipeline`] that gathers single proposals into such requests.
+//! Batches: many writes per request, with retries for individual lines.
 
 use std::collections::HashSet;
-use std::sync::Arc;
 use std::time::Duration;
 
-use bytes::Bytes;
-use hyper::Method;
 use quorate_api::batch::{BatchAnswer, BatchEnd, LineResponse, Mutation};
 use quorate_api::outcome::Outcome;
 use quorate_api::problem::{Problem, ProblemCode, WasApplied};
-use tokio::sync::{Semaphore, mpsc, oneshot};
 
 use crate::client::{Attempts, Client, unlogged_rejection};
 use crate::error::{AttemptError, AttemptErrorKind, ClientError};
 use crate::http::{Operation, RawResponse, is_transient};
-use crate::operations::{call, random_key};
+use crate::operations::options::random_key;
 
-/// The maximum number of creations and proposals in one batch request.
+/// The maximum number of lines that [`Client::propose_all`] sends in one request.
 pub const MAX_BATCH_LEN: usize = 1_000;
-/// The maximum number of concurrent requests of a pipeline.
-const MAX_REQUESTS: usize = 16;
+/// The maximum body size of a request from [`Client::propose_all`], in bytes. A longer line is sent by itself.
+///
+/// A node reads a batch in full before it responds, because some proxies drop request bytes once the response has begun. This size is well below the 1 MiB that nginx accepts by default, and uploads within the request timeout even on a slow link.
+pub const MAX_BATCH_BYTES: usize = 256 << 10;
 
+/// Batches.
 impl Client {
-    /// `POST /v1/proposals`: creations and proposals. Returns exactly one outcome or error for each line, in the order of the lines.
+    /// Sends many creations and proposals, and returns one result per line, in the same order.
     ///
-    /// The client retries the lines that got a temporary error or no response, unless that could apply a line twice (it has no request id) or
-    /// reorder the lines of an instance. The commit status of a line's error covers all attempts.
+    /// The lines are split into consecutive requests of at most [`MAX_BATCH_LEN`] lines and [`MAX_BATCH_BYTES`]; the call timeout applies to each part. Lines that get a transient error or no response are retried, unless that could apply a line twice (it has no request id) or reorder the lines of an instance. If a line is left with a transient error, the later parts are not sent, so that they cannot overtake it; their lines fail with `not_ready`.
     ///
     /// # Errors
-    /// See [`ClientError`]. The call fails as a whole only if no line has received a response.
+    ///
+    /// The call as a whole fails only if no line received a response.
+    ///
+    /// # Examples
+    ///
+    /// ```no_run
+    /// # async fn example(client: quorate_client::Client) -> Result<(), quorate_client::ClientError> {
+    /// use quorate_client::api::batch::{BatchAnswer, Mutation};
+    ///
+    /// let create = |id: u32| Mutation { machine: "order".into(), id: id.to_string(), ..Mutation::default() };
+    /// for result in client.propose_all(&[create(1), create(2)]).await? {
+    ///     if let BatchAnswer::Problem(problem) = result {
+    ///         eprintln!("{} (applied: {:?})", problem.detail, problem.applied);
+    ///     }
+    /// }
+    /// # Ok(())
+    /// # }
+    /// ```
     pub async fn propose_all(&self, lines: &[Mutation]) -> Result<Vec<BatchAnswer>, ClientError> {
         let lines = lines.iter().map(|line| Line::new(line, self.generates_keys()));
-        let mut batch = Batch { lines: lines.collect::<Result<_, _>>()?, has_response: false };
-        let mut attempts = self.begin_call();
-        while batch.pending().next().is_some() {
-            if let Err(error) = self.send_pending(&mut batch, &mut attempts).await {
+        let mut lines = lines.collect::<Result<Vec<_>, _>>()?;
+        let (mut rest, mut has_response) = (&mut lines[..], false);
+        while !rest.is_empty() {
+            let (part, later) = rest.split_at_mut(part_len(rest));
+            let mut batch = Batch { lines: part, has_response };
+            let mut attempts = self.begin_call();
+            if let Err(error) = self.send_part(&mut batch, &mut attempts).await {
                 if !batch.has_response {
                     let unknown = batch.lines.iter().any(|line| line.unknown);
                     return Err(if unknown { error.after_unknown(attempts.count) } else { error });
                 }
                 batch.give_up(&error);
+                break;
             }
+            if batch.lines.iter().any(|line| line.transient_error().is_some()) {
+                break;
+            }
+            (rest, has_response) = (later, true);
         }
-        Ok(batch.lines.into_iter().map(Line::into_response).collect())
+        Ok(lines.into_iter().map(Line::into_response).collect())
+    }
+
+    async fn send_part(&self, batch: &mut Batch<'_, '_>, attempts: &mut Attempts) -> Result<(), ClientError> {
+        while batch.pending().next().is_some() {
+            self.send_pending(batch, attempts).await?;
+        }
+        Ok(())
     }
 
     /// Sends the pending lines of `batch` in one request, and records the response.
-    async fn send_pending(&self, batch: &mut Batch<'_>, attempts: &mut Attempts) -> Result<(), ClientError> {
+    async fn send_pending(
+        &self,
+        batch: &mut Batch<'_, '_>,
+        attempts: &mut Attempts,
+    ) -> Result<(), ClientError> {
         let (call, sent) = (batch.call(), batch.pending().count());
         // Each line keeps track of its own commit status.
         attempts.unknown = false;
@@ -81,23 +115,25 @@ impl Client {
         }
         Ok(())
     }
-
-    /// Gathers proposals that are sent at the same time into few requests. This is several times as fast as single requests.
-    pub fn pipeline(&self) -> Pipeline {
-        let (lines, waiting) = mpsc::channel(MAX_BATCH_LEN);
-        tokio::spawn(run_pipeline(self.clone(), waiting));
-        Pipeline { lines }
-    }
 }
 
-/// The state of one `propose_all` call.
-struct Batch<'a> {
-    lines: Vec<Line<'a>>,
-    /// Whether any line has received a response.
+/// How many of `lines` fit into one request; at least one.
+fn part_len(lines: &[Line<'_>]) -> usize {
+    let mut bytes = 0;
+    let fitting = lines.iter().take(MAX_BATCH_LEN).take_while(|line| {
+        bytes += line.json.len();
+        bytes <= MAX_BATCH_BYTES
+    });
+    fitting.count().max(1)
+}
+
+/// The lines that share a request.
+struct Batch<'p, 'a> {
+    lines: &'p mut [Line<'a>],
+    /// Whether any line of the call has received a response.
     has_response: bool,
 }
 
-/// The state of one line.
 struct Line<'a> {
     /// The machine and the id.
     instance: (&'a str, &'a str),
@@ -107,11 +143,11 @@ struct Line<'a> {
     pending: bool,
     /// Whether an attempt may have been applied without its outcome being known.
     unknown: bool,
-    /// The latest outcome or error. Invariant: it is set unless the line is pending.
+    /// The latest outcome or error; `None` until the line has been sent.
     response: Option<BatchAnswer>,
 }
 
-impl<'a> Batch<'a> {
+impl<'a> Batch<'_, 'a> {
     fn pending(&mut self) -> impl Iterator<Item = &mut Line<'a>> {
         self.lines.iter_mut().filter(|line| line.pending)
     }
@@ -121,16 +157,14 @@ impl<'a> Batch<'a> {
         let mut body = Vec::new();
         self.pending().for_each(|line| body.extend_from_slice(&line.json));
         Operation {
-            content_type: "application/x-ndjson",
-            body: Bytes::from(body),
             idempotent: self.pending().all(|line| line.has_id),
             age: Some(Duration::ZERO),
             is_batch: true,
-            ..call(Method::POST, "/v1/proposals".to_owned())
+            ..Operation::post(&["v1", "proposals"]).body("application/x-ndjson", body)
         }
     }
 
-    /// Records the responses to the first pending lines; `end` applies to the others. Returns the first temporary error of a line.
+    /// Records the responses to the first pending lines; the rest failed with `end`. Returns the first transient error.
     fn record(
         &mut self,
         responses: Vec<BatchAnswer>,
@@ -142,7 +176,7 @@ impl<'a> Batch<'a> {
         for (line, response) in self.pending().zip(responses) {
             line.record(response);
             if first.is_none()
-                && let Some(problem) = line.temporary_error()
+                && let Some(problem) = line.transient_error()
             {
                 first = Some(AttemptErrorKind::Problem(problem.meaning().status, Box::new(problem.clone())));
             }
@@ -163,27 +197,29 @@ impl<'a> Batch<'a> {
             }
         }
         let mut given_up = HashSet::new();
-        for line in &mut self.lines {
+        for line in self.lines.iter_mut() {
             line.pending &= !given_up.contains(&line.instance);
-            if !line.pending && line.temporary_error().is_some() {
+            if !line.pending && line.transient_error().is_some() {
                 given_up.insert(line.instance);
             }
         }
     }
 
-    /// Ends the pending lines. They keep their last errors, unless `error` is a final refusal.
+    /// Fails the pending lines. Each keeps its last error, unless `error` is final.
     fn give_up(&mut self, error: &ClientError) {
-        let refusal = match error {
-            ClientError::Refused { problem, .. } => Some((**problem).clone()),
+        let problems = match error {
+            ClientError::Refused { problem, .. } => vec![(**problem).clone()],
             ClientError::NotAccepted { failures, .. } | ClientError::Unknown { failures, .. } => {
-                failures.iter().map(problem_of).find(|problem| !is_transient(problem))
+                failures.iter().map(problem_of).collect()
             }
             ClientError::InvalidArgument(_) | ClientError::InvalidResponse { .. } => {
-                Some(Problem::new(ProblemCode::Other, error.to_string(), error.hint().unwrap_or_default()))
+                vec![Problem::new(ProblemCode::Other, error.to_string(), error.hint().unwrap_or_default())]
             }
         };
+        let problem = |problem: &Problem| BatchAnswer::Problem(problem.clone());
+        let refusal = problems.iter().find(|problem| !is_transient(problem));
         for line in self.pending() {
-            line.response = refusal.clone().map(BatchAnswer::Problem).or(line.response.take());
+            line.response = refusal.map(problem).or(line.response.take()).or(problems.first().map(problem));
             line.pending = false;
         }
     }
@@ -211,10 +247,10 @@ impl<'a> Line<'a> {
         self.unknown |=
             matches!(&response, BatchAnswer::Problem(problem) if problem.applied == WasApplied::Unknown);
         self.response = Some(response);
-        self.pending = self.temporary_error().is_some() && (self.has_id || !self.unknown);
+        self.pending = self.transient_error().is_some() && (self.has_id || !self.unknown);
     }
 
-    fn temporary_error(&self) -> Option<&Problem> {
+    fn transient_error(&self) -> Option<&Problem> {
         match &self.response {
             Some(BatchAnswer::Problem(problem)) if is_transient(problem) => Some(problem),
             Some(_) | None => None,
@@ -222,10 +258,14 @@ impl<'a> Line<'a> {
     }
 
     fn into_response(self) -> BatchAnswer {
-        match self.response.expect("each response gives all pending lines an answer") {
+        let not_sent = || {
+            let detail = "this line was not sent, because earlier lines have no outcome";
+            BatchAnswer::Problem(Problem::new(ProblemCode::NotReady, detail, "send it again after them"))
+        };
+        match self.response.unwrap_or_else(not_sent) {
             BatchAnswer::Problem(problem) if self.unknown && problem.applied == WasApplied::No => {
                 let detail =
-                    format!("an earlier attempt may have been applied (last failure: {})", problem.detail);
+                    format!("an earlier attempt may have been applied (last error: {})", problem.detail);
                 let hint = "read the instance, or retry with the same request id".to_owned();
                 BatchAnswer::Problem(Problem { applied: WasApplied::Unknown, detail, hint, ..problem })
             }
@@ -234,8 +274,7 @@ impl<'a> Line<'a> {
     }
 }
 
-/// Parses the response to `sent` lines. Returns the answers to the first lines and, if some are missing, the reason.
-/// Fails if a line number or the end line is wrong, because then no answer can be trusted to belong to its line.
+/// Parses the response to `sent` lines. Returns the results of the first lines and, if some are missing, the reason. A wrong line number or end line fails the whole response, because no result can then be matched to its line.
 fn parse(
     response: &mut RawResponse,
     sent: usize,
@@ -244,7 +283,7 @@ fn parse(
         return Err(format!("status {}", response.status));
     }
     let mut responses = Vec::with_capacity(sent);
-    // A last line without a line break was cut.
+    // A final line without a newline is truncated.
     for text in response.body.split_inclusive(|byte| *byte == b'\n').filter(|text| text.ends_with(b"\n")) {
         let count = responses.len() as u64;
         let error = match serde_json::from_slice(text) {
@@ -282,78 +321,4 @@ fn problem_of(failure: &AttemptError) -> Problem {
     }
     let hint = "read the instance, or retry with the same request id";
     Problem { applied: failure.applied(), ..Problem::new(ProblemCode::TimedOut, failure.to_string(), hint) }
-}
-
-/// Combines concurrent proposals into batches; see [`Client::pipeline`]. A clone is cheap. The background task ends when all clones are dropped.
-#[derive(Clone, Debug)]
-pub struct Pipeline {
-    lines: mpsc::Sender<Submission>,
-}
-
-type Submission = (Mutation, oneshot::Sender<Result<Outcome, ClientError>>);
-
-impl Pipeline {
-    /// Sends a creation or a proposal and waits for its answer. To keep the order of proposals to one instance, await each before the next.
-    ///
-    /// # Errors
-    /// See [`ClientError`]. A rejection is an answer and not an error.
-    pub async fn submit(&self, line: Mutation) -> Result<Outcome, ClientError> {
-        let (sender, response) = oneshot::channel();
-        let ended = || ClientError::NotAccepted { attempts: 0, failures: Vec::new() };
-        self.lines.send((line, sender)).await.map_err(|_| ended())?;
-        response.await.map_err(|_| ClientError::Unknown { attempts: 1, failures: Vec::new() })?
-    }
-}
-
-/// The task of a pipeline: sends the queued proposals as one batch whenever fewer than `MAX_REQUESTS` requests are in flight.
-async fn run_pipeline(client: Client, mut waiting: mpsc::Receiver<Submission>) {
-    let permits = Arc::new(Semaphore::new(MAX_REQUESTS));
-    loop {
-        let mut batch = Vec::new();
-        if waiting.recv_many(&mut batch, MAX_BATCH_LEN).await == 0 {
-            return;
-        }
-        let Ok(permit) = Arc::clone(&permits).acquire_owned().await else { return };
-        // More proposals may have arrived while this task waited for a free request slot. Add them to the same batch.
-        while batch.len() < MAX_BATCH_LEN
-            && let Ok(more) = waiting.try_recv()
-        {
-            batch.push(more);
-        }
-        let client = client.clone();
-        tokio::spawn(async move {
-            let (lines, senders): (Vec<_>, Vec<_>) = batch.into_iter().unzip();
-            let responses = client.propose_all(&lines).await;
-            drop(permit);
-            match responses {
-                Ok(responses) => {
-                    for (response, sender) in responses.into_iter().zip(senders) {
-                        let _ = sender.send(match response {
-                            BatchAnswer::Outcome(outcome) => Ok(outcome),
-                            BatchAnswer::Problem(problem) => Err(problem.into()),
-                        });
-                    }
-                }
-                Err(error) => senders.into_iter().for_each(|sender| drop(sender.send(Err(error.clone())))),
-            }
-        });
-    }
-}
-
-/// The error of one line of a batch.
-impl From<Problem> for ClientError {
-    fn from(problem: Problem) -> ClientError {
-        let (status, problem) = (problem.meaning().status, Box::new(problem));
-        let endpoint = "the cluster".to_owned();
-        if !is_transient(&problem) {
-            return ClientError::Refused { endpoint, status, problem };
-        }
-        let failure = AttemptError { endpoint, kind: AttemptErrorKind::Problem(status, problem) };
-        let (attempts, is_unknown) = (1, failure.applied() != WasApplied::No);
-        let failures = vec![failure];
-        match is_unknown {
-            true => ClientError::Unknown { attempts, failures },
-            false => ClientError::NotAccepted { attempts, failures },
-        }
-    }
 }

@@ -1,177 +1,188 @@
-//! Follows the change feed of a cluster. If a connection breaks, the client continues on another node after the last event.
+//! The change feed: a stream of server-sent events that resumes on another node after a failure.
 
-use std::collections::VecDeque;
 use std::time::{Duration, Instant};
 
+use bytes::BytesMut;
 use http_body_util::BodyExt;
-use hyper::Method;
 use hyper::body::Incoming;
 use quorate_api::feed::{Event, EventFilter, Position};
 use quorate_api::problem::{Problem, ProblemCode, WasApplied};
-use serde::Deserialize;
 
 use crate::client::Client;
 use crate::error::{AttemptError, AttemptErrorKind, ClientError};
 use crate::http::Operation;
-use crate::operations::{call, with_query};
 use crate::retry::policy::Jitter;
 
-/// The events of a cluster, each once and in order.
+/// A healthy node sends its position every few seconds, so a stream that is silent this long is dead.
+const IDLE_TIMEOUT: Duration = Duration::from_secs(12);
+
+/// A subscription to the change feed. Yields each change once, in order.
+///
+/// # Examples
+///
+/// ```no_run
+/// # async fn example(client: quorate_client::Client) -> Result<(), quorate_client::ClientError> {
+/// use quorate_client::api::feed::EventFilter;
+///
+/// let mut watch = client.watch(EventFilter { machine: Some("order".into()), ..EventFilter::default() });
+/// loop {
+///     let event = watch.next().await?;
+///     println!("{} {:?}", event.position, event.id);
+/// }
+/// # }
+/// ```
 #[derive(Debug)]
 pub struct Watch {
     client: Client,
     filter: EventFilter,
     position: Option<Position>,
-    open: Option<(String, Incoming)>,
-    /// Received bytes of the event stream that are not parsed yet.
-    text: Vec<u8>,
-    ready: VecDeque<Event>,
+    stream: Option<Incoming>,
+    /// The endpoint of the current or last stream. A reconnect tries it last.
+    endpoint: Option<String>,
+    /// Bytes of the current stream that have not been parsed yet.
+    buffer: BytesMut,
     failed_rounds: u32,
-    /// The endpoint of the last stream. It is tried last, because it has ended that stream.
-    previous: Option<String>,
-    /// When the current attempts to connect began.
     connecting_since: Option<Instant>,
 }
 
-/// The `data` field of a server-sent event: a change, or the error that ends the stream.
-#[derive(Deserialize)]
-#[serde(untagged)]
-enum Data {
-    Event(Box<Event>),
-    End(Problem),
-}
-
+/// The change feed.
 impl Client {
-    /// `GET /v1/watch`: the changes after a position, or from now on.
-    pub fn watch(&self, filter: EventFilter, from: Option<Position>) -> Watch {
-        let (client, position) = (self.clone(), from);
+    /// Watches changes from the moment of the first [`Watch::next`].
+    pub fn watch(&self, filter: EventFilter) -> Watch {
         Watch {
-            client,
+            client: self.clone(),
             filter,
-            position,
-            open: None,
-            text: Vec::new(),
-            ready: VecDeque::new(),
+            position: None,
+            stream: None,
+            endpoint: None,
+            buffer: BytesMut::new(),
             failed_rounds: 0,
-            previous: None,
             connecting_since: None,
         }
+    }
+
+    /// Watches the changes after `position`.
+    pub fn watch_from(&self, filter: EventFilter, position: Position) -> Watch {
+        Watch { position: Some(position), ..self.watch(filter) }
     }
 }
 
 impl Watch {
-    /// The position up to which the change feed was read. A new [`Client::watch`] from this position misses no event.
+    /// How far the feed has been read. [`Client::watch_from`] resumes here without missing a change.
     pub fn position(&self) -> Option<Position> {
         self.position
     }
 
-    /// The next event. If a node fails or ends the stream, the watch continues on another one. If this is cancelled, no event is lost.
+    /// Waits for the next change, reconnecting to another node if necessary. Cancel safe.
     ///
     /// # Errors
-    /// `Refused` with the code `compacted`: the events after the position are no longer kept. Read the present state, and watch from now on.
-    /// `Refused` with another code: for example, the token was revoked.
-    /// `NotAccepted`: no node has served the feed for the client's call timeout (30 s without one). Call `next` again to keep trying; no event is lost.
-    /// `Malformed`: the next event cannot be parsed. It is not skipped.
+    ///
+    /// - [`ClientError::Refused`] with the code `compacted`: the changes after the position are no longer retained. Read the current state and start a new watch.
+    /// - [`ClientError::Refused`] with another code: for example, the token was revoked.
+    /// - [`ClientError::NotAccepted`]: no node served the feed within the call timeout (30 seconds if there is none). Call `next` again to keep trying; no change is lost.
+    /// - [`ClientError::InvalidResponse`]: the next change cannot be parsed. It is not skipped.
     pub async fn next(&mut self) -> Result<Event, ClientError> {
         loop {
-            if let Some(event) = self.ready.pop_front() {
-                self.position = Some(event.position);
-                return Ok(event);
-            }
-            let Some((endpoint, body)) = &mut self.open else {
+            let Some(stream) = &mut self.stream else {
                 self.connect().await?;
                 continue;
             };
-            // A healthy node sends its feed position periodically, so a timeout means that the client must reconnect.
-            match tokio::time::timeout(IDLE_TIMEOUT, body.frame()).await {
-                Ok(Some(Ok(frame))) => {
-                    let endpoint = endpoint.clone();
-                    self.text.extend_from_slice(&frame.into_data().unwrap_or_default());
-                    self.read(&endpoint)?;
+            if let Some(end) = self.buffer.windows(2).position(|pair| pair == b"\n\n") {
+                let message = self.buffer.split_to(end + 2);
+                let result = self.handle(&String::from_utf8_lossy(&message));
+                if let Some(event) = result.inspect_err(|_| self.stream = None)? {
+                    return Ok(event);
                 }
-                Ok(_) | Err(_) => self.open = None,
+                continue;
+            }
+            match tokio::time::timeout(IDLE_TIMEOUT, stream.frame()).await {
+                Ok(Some(Ok(frame))) => self.buffer.extend_from_slice(&frame.into_data().unwrap_or_default()),
+                Ok(_) | Err(_) => self.stream = None,
             }
         }
     }
 
-    /// Parses all complete server-sent events in the receive buffer.
-    fn read(&mut self, endpoint: &str) -> Result<(), ClientError> {
-        while let Some(end) = self.text.windows(2).position(|two| two == b"\n\n") {
-            let part: Vec<u8> = self.text.drain(..end + 2).collect();
-            let part = String::from_utf8_lossy(&part);
-            let field = |name: &str| part.lines().find_map(|line| line.strip_prefix(name));
-            match field("data: ").map(serde_json::from_str::<Data>) {
-                None if self.ready.is_empty() => {
-                    self.position = field("id: ").and_then(|id| id.parse().ok()).or(self.position);
-                }
-                None => {}
-                Some(Ok(Data::Event(event))) => self.ready.push_back(*event),
-                Some(Ok(Data::End(problem))) if problem.code == ProblemCode::Compacted => {
-                    let (endpoint, status) = (endpoint.to_owned(), problem.meaning().status);
-                    return Err(ClientError::Refused { endpoint, status, problem: Box::new(problem) });
-                }
-                // A node of a newer release may send an event that this client cannot parse. Report an error; never skip the event.
-                Some(Err(error)) if self.ready.is_empty() => {
-                    self.open = None;
-                    let (endpoint, detail) = (endpoint.to_owned(), format!("invalid event: {error}"));
-                    return Err(ClientError::InvalidResponse { endpoint, detail, applied: WasApplied::No });
-                }
-                // Close the connection. The events already parsed are delivered first. Then the client reconnects and resumes from its last position
-                // in the change feed.
-                Some(Ok(Data::End(_)) | Err(_)) => {
-                    self.open = None;
-                    break;
-                }
+    /// Handles one server-sent event. Returns the change if it is one.
+    fn handle(&mut self, message: &str) -> Result<Option<Event>, ClientError> {
+        let field =
+            |name: &str| message.lines().find_map(|line| line.strip_prefix(name)).map(str::trim_start);
+        let endpoint = || self.endpoint.clone().unwrap_or_default();
+        match (field("event:").unwrap_or("message"), field("data:")) {
+            ("message", Some(data)) => {
+                let event: Event =
+                    serde_json::from_str(data).map_err(|error| ClientError::InvalidResponse {
+                        endpoint: endpoint(),
+                        detail: format!("invalid event: {error}"),
+                        applied: WasApplied::No,
+                    })?;
+                self.position = Some(event.position);
+                return Ok(Some(event));
             }
+            ("position", _) | ("message", None) => {
+                self.position = field("id:").and_then(|id| id.parse().ok()).or(self.position);
+            }
+            ("end", data) => match data.map(serde_json::from_str::<Problem>) {
+                Some(Ok(problem)) if problem.code == ProblemCode::Compacted => {
+                    let status = problem.meaning().status;
+                    return Err(ClientError::Refused {
+                        endpoint: endpoint(),
+                        status,
+                        problem: Box::new(problem),
+                    });
+                }
+                Some(_) | None => self.stream = None,
+            },
+            // A newer server may send other kinds of events.
+            _ => {}
         }
-        Ok(())
+        Ok(None)
     }
 
-    /// Opens the change feed on the first endpoint that serves it.
+    /// Tries each endpoint once. Returns `Ok` without a stream if the caller should try again.
     async fn connect(&mut self) -> Result<(), ClientError> {
-        self.text.clear();
-        let EventFilter { machine, id, state } = self.filter.clone();
-        let from = self.position.map(|position| position.to_string());
-        let query = [("machine", machine), ("id", id), ("state", state), ("from", from)];
-        let path = with_query("/v1/watch".to_owned(), &query);
-        let call = Operation { takes_timeout: false, ..call(Method::GET, path) };
-        let mut failures = Vec::new();
+        self.buffer.clear();
+        let operation = Operation::get(&["v1", "watch"])
+            .query("machine", self.filter.machine.as_ref())
+            .query("id", self.filter.id.as_ref())
+            .query("state", self.filter.state.as_ref())
+            .query("from", self.position)
+            .without_timeout();
         let since = *self.connecting_since.get_or_insert_with(Instant::now);
-        let mut endpoints = self.client.endpoints_from("");
-        if let Some(previous) = &self.previous {
+        let mut endpoints = self.client.endpoints().to_vec();
+        if let Some(previous) = &self.endpoint {
             endpoints.sort_by_key(|endpoint| endpoint.authority() == previous);
             // A node ends all its streams at once, so spread the reconnects.
-            let delay = self.client.retry_policy().delay_bound(1);
-            tokio::time::sleep(Jitter::from_entropy().up_to(delay)).await;
+            tokio::time::sleep(self.backoff(1)).await;
         }
-        for endpoint in endpoints {
-            let kind = match self.client.transport().open(&endpoint, &call, IDLE_TIMEOUT).await {
-                Ok(body) => {
-                    (self.open, self.failed_rounds) = (Some((endpoint.authority().to_owned(), body)), 0);
-                    (self.previous, self.connecting_since) = (Some(endpoint.authority().to_owned()), None);
+        let mut failures = Vec::new();
+        for endpoint in &endpoints {
+            let opened = self.client.transport().open(endpoint, &operation, IDLE_TIMEOUT).await;
+            let endpoint = endpoint.authority().to_owned();
+            match opened {
+                Ok(stream) => {
+                    (self.stream, self.endpoint) = (Some(stream), Some(endpoint));
+                    (self.failed_rounds, self.connecting_since) = (0, None);
                     return Ok(());
                 }
                 Err(AttemptErrorKind::Problem(status @ 400..=428, problem)) => {
-                    let endpoint = endpoint.authority().to_owned();
                     return Err(ClientError::Refused { endpoint, status, problem });
                 }
-                Err(kind) => kind,
-            };
-            AttemptError { endpoint: endpoint.authority().to_owned(), kind }.add_to(&mut failures);
+                Err(kind) => AttemptError { endpoint, kind }.add_to(&mut failures),
+            }
         }
         self.failed_rounds += 1;
-        // Without a position, a later connection would silently miss the events that occur meanwhile, so fail at once.
+        // Without a position, a later connection would silently miss the changes in between.
         if self.position.is_none() || since.elapsed() >= self.client.reconnect_timeout() {
-            let per_round = u32::try_from(self.client.endpoints_from("").len()).unwrap_or(u32::MAX);
+            let per_round = u32::try_from(endpoints.len()).unwrap_or(u32::MAX);
             let attempts = per_round.saturating_mul(std::mem::take(&mut self.failed_rounds));
             self.connecting_since = None;
             return Err(ClientError::NotAccepted { attempts, failures });
         }
-        let delay = self.client.retry_policy().delay_bound(self.failed_rounds);
-        tokio::time::sleep(Jitter::from_entropy().up_to(delay)).await;
+        tokio::time::sleep(self.backoff(self.failed_rounds)).await;
         Ok(())
     }
-}
 
-/// The idle timeout of the change feed: after this time without a byte, the client gives up the connection.
-const IDLE_TIMEOUT: Duration = Duration::from_secs(12);
+    fn backoff(&self, failed_rounds: u32) -> Duration {
+        Jitter::from_entropy().up_to(self.client.retry_policy().delay_bound(failed_rounds))
+    }
+}

@@ -1,47 +1,65 @@
-//! The circuit breaker of one endpoint. After several failures in a row the client sends no calls to the endpoint for a while. Then one call, the
-//! probe, tries it again.
+//! A circuit breaker: after several consecutive failures an endpoint gets no calls for a while, and then a single probe.
 //!
 //! ```text
 //!             max_failures in a row                 open_time over: one probe is let through
 //!   Closed ───────────────────────────▶ Open ─────────────────────────────────────────────▶ HalfOpen
 //!     ▲                                   ▲                                                    │  │
 //!     │                                   └──────────────── the probe failed ──────────────────┘  │
-//!     └──────────────────────────────────────── the probe came back ──────────────────────────────┘
+//!     └──────────────────────────────────────── the probe succeeded ──────────────────────────────┘
 //! ```
 //! The caller passes the time, from any monotonic clock, so that tests need not wait.
 
 use std::time::Duration;
 
-/// The limits of a circuit breaker.
+/// When a [`Breaker`] opens, and for how long.
 #[derive(Clone, Debug)]
+#[non_exhaustive]
 pub struct BreakerPolicy {
-    /// The number of failures in a row that opens the breaker. At least 1.
+    /// The number of consecutive failures that opens the breaker. Default: 3.
     pub max_failures: u32,
-    /// How long the circuit breaker stays open the first time. This duration doubles each time the breaker opens again, until a call succeeds.
+    /// How long the breaker first stays open; doubles after each failed probe. Default: 500 ms.
     pub base_open_time: Duration,
-    /// The maximum time for which the breaker stays open.
+    /// The upper limit of the open time. Default: 5 s.
     pub max_open_time: Duration,
 }
 
 impl Default for BreakerPolicy {
     fn default() -> BreakerPolicy {
+        BreakerPolicy::new()
+    }
+}
+
+impl BreakerPolicy {
+    /// The default policy.
+    pub const fn new() -> BreakerPolicy {
         BreakerPolicy {
             max_failures: 3,
             base_open_time: Duration::from_millis(500),
             max_open_time: Duration::from_secs(5),
         }
     }
+
+    /// Sets [`max_failures`](Self::max_failures).
+    #[must_use]
+    pub const fn with_max_failures(self, max_failures: u32) -> BreakerPolicy {
+        BreakerPolicy { max_failures, ..self }
+    }
+
+    /// Sets [`base_open_time`](Self::base_open_time) and [`max_open_time`](Self::max_open_time).
+    #[must_use]
+    pub const fn with_open_time(self, base_open_time: Duration, max_open_time: Duration) -> BreakerPolicy {
+        BreakerPolicy { base_open_time, max_open_time, ..self }
+    }
 }
 
 /// The state of a circuit breaker.
 #[derive(Copy, Clone, PartialEq, Eq, Debug)]
 pub enum BreakerState {
-    /// The normal state: the circuit breaker allows all calls to the endpoint.
+    /// Calls are allowed.
     Closed,
-    /// The endpoint has failed repeatedly, and gets no calls for a while.
+    /// Calls are blocked after repeated failures.
     Open,
-    /// The circuit breaker has allowed one test call (the probe) to see whether the endpoint has recovered. It blocks other calls until the probe
-    /// ends or times out.
+    /// One probe is in flight; other calls are blocked until it finishes or times out.
     HalfOpen,
 }
 
@@ -50,7 +68,6 @@ pub enum BreakerState {
 pub struct Breaker {
     policy: BreakerPolicy,
     state: BreakerState,
-    /// Failures since the last success.
     consecutive_failures: u32,
     /// How often the breaker has opened since the last success. Invariant: 0 if and only if the state is `Closed`.
     openings: u32,
@@ -59,7 +76,7 @@ pub struct Breaker {
 }
 
 impl Breaker {
-    /// Creates a circuit breaker in the state `Closed`, which allows all calls.
+    /// Creates a closed breaker.
     pub fn new(policy: BreakerPolicy) -> Breaker {
         Breaker {
             policy,
@@ -70,12 +87,12 @@ impl Breaker {
         }
     }
 
-    /// The current state of this circuit breaker.
+    /// The current state.
     pub fn state(&self) -> BreakerState {
         self.state
     }
 
-    /// Whether the circuit breaker would allow a call at time `now`. Unlike `enter`, this does not change the breaker's state.
+    /// Whether [`enter`](Self::enter) would allow a call at `now`.
     pub fn admits(&self, now: Duration) -> bool {
         match self.state {
             BreakerState::Closed => true,
@@ -84,8 +101,7 @@ impl Breaker {
         }
     }
 
-    /// Returns whether the circuit breaker allows a call at time `now`. If this returns true, the caller must report the call's result with
-    /// `on_success` or `on_failure`.
+    /// Starts a call at `now` if the breaker allows it. The caller must then report the result with [`on_success`](Self::on_success) or [`on_failure`](Self::on_failure).
     pub fn enter(&mut self, now: Duration) -> bool {
         if !self.admits(now) {
             return false;
@@ -97,7 +113,7 @@ impl Breaker {
         true
     }
 
-    /// Closes the circuit breaker, because the endpoint has answered. An error response also counts as an answer.
+    /// Records a response, even an error response, and closes the breaker.
     pub fn on_success(&mut self) {
         self.state = BreakerState::Closed;
         self.consecutive_failures = 0;

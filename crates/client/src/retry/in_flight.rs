@@ -1,4 +1,4 @@
-//! The open attempts of one call: usually one, and a second one if the first endpoint does not answer for a long time.
+//! The concurrent attempts of one call: usually one, more when hedging.
 
 use std::future::poll_fn;
 use std::pin::Pin;
@@ -8,17 +8,17 @@ use crate::endpoint::Endpoint;
 use crate::error::AttemptErrorKind;
 use crate::http::RawResponse;
 
-/// A finished attempt of a call: the endpoint's index in the endpoint list, the endpoint, and the result.
-type Ended = (usize, Endpoint, Result<RawResponse, AttemptErrorKind>);
+/// The endpoint's index, the endpoint and the result.
+type Finished = (usize, Endpoint, Result<RawResponse, AttemptErrorKind>);
 
-type Attempt<'a> = Pin<Box<dyn Future<Output = Ended> + Send + 'a>>;
+type Attempt<'a> = Pin<Box<dyn Future<Output = Finished> + Send + 'a>>;
 
-/// The attempts of one call that still wait for an answer. Dropping this value cancels them.
+/// Dropping this cancels the attempts.
 #[derive(Default)]
 pub(crate) struct InFlight<'a> {
-    /// The HTTP requests that still wait for an answer, oldest first. Each is paired with the index of its endpoint in the endpoint list.
+    /// Each attempt with the index of its endpoint, oldest first.
     attempts: Vec<(usize, Attempt<'a>)>,
-    /// The first `overtaken_len` requests in `attempts` were overtaken: they are still pending, although a request that was sent later has just finished.
+    /// How many pending attempts were started before the one that finished last.
     overtaken_len: usize,
 }
 
@@ -32,18 +32,17 @@ impl<'a> InFlight<'a> {
         self.attempts.iter().any(|(asked, _)| *asked == position)
     }
 
-    /// Adds an HTTP request to the pending requests of this call. `position` is the index of the request's endpoint in the endpoint list.
-    pub(crate) fn push(&mut self, position: usize, attempt: impl Future<Output = Ended> + Send + 'a) {
+    pub(crate) fn push(&mut self, position: usize, attempt: impl Future<Output = Finished> + Send + 'a) {
         self.attempts.push((position, Box::pin(attempt)));
     }
 
-    /// The indices of the endpoints that are slower than the endpoint whose attempt ended last: they were asked earlier and have not answered.
+    /// The endpoints that were asked before the attempt that finished last, and are still silent.
     pub(crate) fn overtaken(&self) -> impl Iterator<Item = usize> + '_ {
         self.attempts.iter().take(self.overtaken_len).map(|(position, _)| *position)
     }
 
-    /// Waits until one of the pending HTTP requests finishes, and returns its result. If no request is pending, this waits forever.
-    pub(crate) async fn next(&mut self) -> Ended {
+    /// Waits for an attempt to finish; forever if there is none.
+    pub(crate) async fn next(&mut self) -> Finished {
         poll_fn(|context| {
             for at in 0..self.attempts.len() {
                 if let Poll::Ready(ended) = self.attempts[at].1.as_mut().poll(context) {
@@ -62,8 +61,7 @@ impl<'a> InFlight<'a> {
 mod tests {
     use super::{AttemptErrorKind, Endpoint, InFlight};
 
-    /// Regression test: endpoint A was slow, so the client also sent the call to endpoint B. A answered just after that, and the client wrongly
-    /// counted a failure for B. Only attempts that started before the answered attempt may count as failed.
+    /// A hedged attempt that started after the winning one must not count as failed.
     #[tokio::test]
     async fn only_earlier_attempts_are_overtaken() {
         let mut in_flight = InFlight::default();

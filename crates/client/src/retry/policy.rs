@@ -1,36 +1,54 @@
-//! Retries: exponential backoff with full jitter, and the rule that prevents a call from being applied twice.
+//! Exponential backoff with full jitter, and the rule that keeps a write from being applied twice.
 
-use std::hash::{BuildHasher, Hasher, RandomState};
 use std::time::Duration;
 
 use quorate_api::problem::WasApplied;
 
-/// The number of attempts and the delays between them.
+/// How often a call is retried, and the backoff in between.
+///
+/// Each delay is drawn uniformly from zero to a bound that doubles after every failed round ("full jitter"), so that clients do not retry in lockstep.
 #[derive(Clone, Debug)]
+#[non_exhaustive]
 pub struct RetryPolicy {
-    /// Attempts at each endpoint, the first one included. At least 1.
+    /// The maximum number of attempts per endpoint, including the first.
     pub max_attempts: u32,
-    /// The upper limit for the delay before the first retry. Each delay is random, between zero and its limit (full jitter), so that clients that
-    /// fail together do not all retry at the same time.
+    /// The bound of the first delay.
     pub base_delay: Duration,
-    /// The upper limit for the delay before any retry. The exponential backoff stops growing at this value.
+    /// The value at which the bound stops growing.
     pub max_delay: Duration,
 }
 
 impl Default for RetryPolicy {
     fn default() -> RetryPolicy {
+        RetryPolicy::new()
+    }
+}
+
+impl RetryPolicy {
+    /// The default policy: 6 attempts per endpoint, with backoff from 50 ms to 2 s.
+    pub const fn new() -> RetryPolicy {
         RetryPolicy {
             max_attempts: 6,
             base_delay: Duration::from_millis(50),
             max_delay: Duration::from_secs(2),
         }
     }
-}
 
-impl RetryPolicy {
-    /// Returns a policy without retries: the client sends a call to each endpoint at most once.
-    pub fn never() -> RetryPolicy {
-        RetryPolicy { max_attempts: 1, ..RetryPolicy::default() }
+    /// A policy that tries each endpoint at most once.
+    pub const fn never() -> RetryPolicy {
+        RetryPolicy::new().with_max_attempts(1)
+    }
+
+    /// Sets [`max_attempts`](Self::max_attempts).
+    #[must_use]
+    pub const fn with_max_attempts(self, max_attempts: u32) -> RetryPolicy {
+        RetryPolicy { max_attempts, ..self }
+    }
+
+    /// Sets [`base_delay`](Self::base_delay) and [`max_delay`](Self::max_delay).
+    #[must_use]
+    pub const fn with_backoff(self, base_delay: Duration, max_delay: Duration) -> RetryPolicy {
+        RetryPolicy { base_delay, max_delay, ..self }
     }
 
     /// The upper bound of the backoff delay after all endpoints have failed `failed_rounds` times (1 or more).
@@ -40,9 +58,8 @@ impl RetryPolicy {
     }
 }
 
-/// Whether a call may be sent again after a failure. If the call may have been applied, it must be `idempotent`: it only reads, is idempotent, or has a
-/// request id.
-pub fn may_retry(applied: WasApplied, idempotent: bool) -> bool {
+/// A call that may have been applied is retried only if it is idempotent.
+pub(crate) fn may_retry(applied: WasApplied, idempotent: bool) -> bool {
     match applied {
         WasApplied::No => true,
         WasApplied::Unknown => idempotent,
@@ -50,44 +67,65 @@ pub fn may_retry(applied: WasApplied, idempotent: bool) -> bool {
     }
 }
 
-/// The random number generator (SplitMix64) for the delays between retries.
+/// Draws the random delays between retries.
 #[derive(Debug)]
-pub struct Jitter {
-    state: u64,
-}
+pub struct Jitter(fastrand::Rng);
 
 impl Jitter {
-    /// Creates a random number generator for retry jitter, with a random seed.
+    /// Creates a generator seeded by the operating system.
     pub fn from_entropy() -> Jitter {
-        Jitter { state: entropy() }
+        Jitter::seeded(getrandom::u64().unwrap_or_else(|_| fastrand::u64(..)))
     }
 
-    /// A generator with a fixed seed, for tests.
+    /// Creates a generator with a fixed seed, for tests.
     pub fn seeded(seed: u64) -> Jitter {
-        Jitter { state: seed }
+        Jitter(fastrand::Rng::with_seed(seed))
     }
 
-    /// A random duration from zero to `bound`, both included.
+    /// Returns a uniformly distributed duration from zero to `bound`, inclusive.
     pub fn up_to(&mut self, bound: Duration) -> Duration {
-        let bound_ns = u64::try_from(bound.as_nanos()).unwrap_or(u64::MAX);
-        Duration::from_nanos(self.next_u64() % bound_ns.saturating_add(1).max(1))
-    }
-
-    fn next_u64(&mut self) -> u64 {
-        self.state = self.state.wrapping_add(0x9E37_79B9_7F4A_7C15);
-        let mut mixed = self.state;
-        mixed = (mixed ^ (mixed >> 30)).wrapping_mul(0xBF58_476D_1CE4_E5B9);
-        mixed = (mixed ^ (mixed >> 27)).wrapping_mul(0x94D0_49BB_1331_11EB);
-        mixed ^ (mixed >> 31)
+        Duration::from_nanos(self.0.u64(..=u64::try_from(bound.as_nanos()).unwrap_or(u64::MAX)))
     }
 }
 
-/// A random number for the ids of requests and sessions.
-pub fn random_id() -> u128 {
-    (u128::from(entropy()) << 64) | u128::from(entropy())
-}
+#[cfg(test)]
+mod tests {
+    use super::*;
 
-/// Returns 64 random bits, taken from a randomly seeded hasher of the standard library.
-fn entropy() -> u64 {
-    RandomState::new().build_hasher().finish()
+    #[test]
+    fn unknown_outcomes_are_retried_only_if_idempotent() {
+        let table = [
+            (WasApplied::No, false, true),
+            (WasApplied::No, true, true),
+            (WasApplied::Unknown, false, false),
+            (WasApplied::Unknown, true, true),
+            (WasApplied::Yes, false, false),
+            (WasApplied::Yes, true, false),
+        ];
+        for (applied, idempotent, expected) in table {
+            assert_eq!(may_retry(applied, idempotent), expected, "{applied:?}, repeatable: {idempotent}");
+        }
+    }
+
+    #[test]
+    fn delay_bound_doubles_up_to_the_limit() {
+        let policy = RetryPolicy {
+            base_delay: Duration::from_millis(50),
+            max_delay: Duration::from_millis(400),
+            ..RetryPolicy::default()
+        };
+        let bounds = [1, 2, 3, 4, 5, u32::MAX].map(|rounds| policy.delay_bound(rounds).as_millis());
+        assert_eq!(bounds, [50, 100, 200, 400, 400, 400]);
+    }
+
+    #[test]
+    fn jitter_stays_within_its_bound_and_fills_it() {
+        let mut jitter = Jitter::seeded(7);
+        let bound = Duration::from_millis(100);
+        let drawn = (0..1000).map(|_| jitter.up_to(bound)).collect::<Vec<_>>();
+        assert!(drawn.iter().all(|delay| *delay <= bound));
+        assert!(drawn.iter().any(|delay| *delay < bound / 10), "no short delay in 1000");
+        assert!(drawn.iter().any(|delay| *delay > bound / 10 * 9), "no long delay in 1000");
+        assert_eq!(jitter.up_to(Duration::ZERO), Duration::ZERO);
+    }
 }

@@ -7,11 +7,9 @@ use quorate_client::{Breaker, BreakerPolicy};
 /// Runs a script with a breaker that opens after two failures, first for 100 ms and at most for 300 ms. Each step has a time in milliseconds and an action:
 /// `ok`, `fail`, `enter` (allowed) or `refused`. `expected` has the state after each step.
 fn check(script: &str, expected: &str) {
-    let policy = BreakerPolicy {
-        max_failures: 2,
-        base_open_time: Duration::from_millis(100),
-        max_open_time: Duration::from_millis(300),
-    };
+    let policy = BreakerPolicy::new()
+        .with_max_failures(2)
+        .with_open_time(Duration::from_millis(100), Duration::from_millis(300));
     let mut breaker = Breaker::new(policy);
     let mut actual = Vec::new();
     for step in script.split_whitespace() {
@@ -30,22 +28,22 @@ fn check(script: &str, expected: &str) {
 }
 
 #[test]
-fn failures_in_a_row_open_it_and_a_success_between_does_not() {
+fn opens_after_consecutive_failures() {
     check("0:enter 1:fail 2:ok 3:fail 4:fail", "Closed Closed Closed Closed Open");
 }
 
 #[test]
-fn open_lets_nothing_through_until_its_time_is_over_then_one_probe() {
+fn admits_one_probe_after_the_open_time() {
     check("0:fail 0:fail 99:refused 100:enter 101:refused", "Closed Open Open HalfOpen HalfOpen");
 }
 
 #[test]
-fn a_probe_that_comes_back_closes_it() {
+fn closes_after_a_successful_probe() {
     check("0:fail 0:fail 100:enter 110:ok 111:enter", "Closed Open HalfOpen Closed Closed");
 }
 
 #[test]
-fn each_failed_probe_doubles_the_opening_up_to_the_limit() {
+fn failed_probes_double_the_open_time() {
     check(
         "0:fail 0:fail 100:enter 100:fail 299:refused 300:enter 300:fail 599:refused 600:enter",
         "Closed Open HalfOpen Open Open HalfOpen Open Open HalfOpen",
@@ -53,11 +51,11 @@ fn each_failed_probe_doubles_the_opening_up_to_the_limit() {
 }
 
 #[test]
-fn a_probe_that_never_reports_is_given_up() {
+fn a_lost_probe_times_out() {
     check("0:fail 0:fail 100:enter 199:refused 200:enter", "Closed Open HalfOpen HalfOpen HalfOpen");
 }
 
 #[test]
-fn a_late_failure_does_not_lengthen_an_opening() {
+fn a_late_failure_does_not_extend_the_open_time() {
     check("0:fail 0:fail 90:fail 100:enter", "Closed Open Open HalfOpen");
 }

@@ -1,4 +1,4 @@
-//! A fake server. It has one scripted behaviour for each connection, and records every request.
+//! A scripted HTTP server that records every request.
 
 use std::net::SocketAddr;
 use std::sync::{Arc, Mutex};
@@ -9,13 +9,13 @@ use tokio::net::{TcpListener, TcpSocket, TcpStream};
 /// How the fake server reacts to one request.
 #[derive(Clone, Debug)]
 pub(crate) enum Step {
-    /// Answers with this status and body; a body with a `applied` is sent as `application/problem+json`.
+    /// Responds with this status and body, and closes the connection. A body with `applied` is sent as a problem.
     Reply(u16, String),
-    /// Answers with status 200 and this body, and keeps the connection open for the next request.
+    /// Responds with status 200 and keeps the connection open.
     Keep(&'static str),
     /// Reads the request and hangs up.
     HangUp,
-    /// Reads the request and never answers.
+    /// Reads the request and never responds.
     Silence,
 }
 
@@ -53,7 +53,7 @@ impl FakeServer {
                     Step::Silence => silent.push(stream),
                 }
             }
-            // The connections without an answer stay open until the end of the test.
+            // Silent connections stay open until the test ends.
             while let Ok((stream, _)) = listener.accept().await {
                 drop(stream);
             }

@@ -1,7 +1,9 @@
-//! Tests of quorate-client: its rules, and its calls to a fake server.
+//! Integration tests of the client.
 
+mod batch;
 mod breaker;
 mod calls;
 mod endpoint;
 mod fake;
-mod retry;
+mod support;
+mod watch;

@@ -57,7 +57,8 @@ async fn create(context: &mut Context, name: &str, path: &Path) -> Result<(), Cl
         CliError::new(Exit::Error, format!("cannot write {}: {error}", path.display()))
             .hint("choose a new file with --file")
     };
-    let mut key = SigningKey::generate(name).map_err(|why| CliError::new(Exit::Error, why))?;
+    let mut key =
+        SigningKey::generate(name).map_err(|error| CliError::new(Exit::Error, error.to_string()))?;
     let mut file = OpenOptions::new().write(true).create_new(true).mode(0o600).open(path).map_err(cannot)?;
     let added = match context.client.add_key(&mut key).await {
         Ok(added) => added,
@@ -91,7 +92,8 @@ pub(crate) fn read(path: &Path) -> Result<SigningKey, CliError> {
     let mut text = String::new();
     let file = std::fs::File::open(path).map_err(|error| cannot(error.to_string()))?;
     file.take(MAX_FILE_BYTES).read_to_string(&mut text).map_err(|error| cannot(error.to_string()))?;
-    SigningKey::read(&text).map_err(cannot)
+    SigningKey::parse(&text)
+        .map_err(|error| cannot(error.to_string()).hint("create one with `quorate key create NAME`"))
 }
 
 /// The default expiry time of a proposal that is signed now, in milliseconds since 1970.

@@ -41,7 +41,11 @@ pub(crate) async fn run(context: &mut Context, args: DeleteArgs) -> Result<Exit,
         }
         return delete_machine(context, &machine, &options).await.map_err(|failure| with_key(failure, &key));
     };
-    let deletion = match context.client.delete(&machine, &id, reason.as_deref(), &options).await {
+    let result = match &reason {
+        Some(reason) => context.client.force_delete(&machine, &id, reason, &options).await,
+        None => context.client.delete(&machine, &id, &options).await,
+    };
+    let deletion = match result {
         Ok(deletion) => deletion,
         Err(error) => {
             return Err(with_key(context.explain(CliError::from_write(error), &machine).await, &key));

@@ -4,6 +4,7 @@ use std::cell::Cell;
 
 use quorate_api::history::{HistoryKind, HistoryRecord};
 use quorate_api::meaning::Exit;
+use quorate_client::HistoryQuery;
 
 use crate::commands::auth::key;
 use crate::context::Context;
@@ -34,18 +35,17 @@ pub(crate) async fn run(context: &mut Context, args: HistoryArgs) -> Result<Exit
     let last = if verify { "SIGNATURE" } else { "DATA" };
     let head = ["REVISION", "OUTCOME", "EVENT", "FROM", "TO", "TIME", "ENTRY", last];
     let invalid = Cell::new(0);
-    let request = async |context: &Context, page_len, from| match context
-        .client
-        .history(&machine, &id, from, Some(page_len))
-        .await
-    {
-        Ok(page) => {
-            if verify {
-                key::verify(&page, &invalid);
-            }
-            Ok(page)
+    let request = async |context: &Context, page_len, from| {
+        let mut query = HistoryQuery::default().with_limit(page_len);
+        query.from = from;
+        let page = match context.client.history(&machine, &id, &query).await {
+            Ok(page) => page,
+            Err(error) => return Err(context.explain(error, &machine).await),
+        };
+        if verify {
+            key::verify(&page, &invalid);
         }
-        Err(error) => Err(context.explain(error, &machine).await),
+        Ok(page)
     };
     let row = |record: &HistoryRecord| {
         let mut row = history_row(record);

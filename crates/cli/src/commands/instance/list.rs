@@ -33,10 +33,12 @@ pub(crate) struct ListArgs {
 pub(crate) async fn run(context: &mut Context, args: ListArgs) -> Result<Exit, CliError> {
     let ListArgs { machine, state, older_than, condition, limit } = args;
     let machine = &machine;
-    let query = ListQuery { state, older_than, condition, ..ListQuery::default() };
+    let mut query = ListQuery::default();
+    (query.state, query.older_than, query.condition) = (state, older_than, condition);
     let head = ["ID", "STATE", "REVISION", "VERSION", "SINCE"];
     let request = async |context: &Context, page_len, cursor| {
-        let page = ListQuery { limit: Some(page_len), cursor, ..query.clone() };
+        let mut page = query.clone().with_limit(page_len);
+        page.cursor = cursor;
         match context.client.list(machine, &page).await {
             Ok(page) => Ok(page),
             Err(error) => Err(explain_list(context, error, machine, query.state.as_deref()).await),

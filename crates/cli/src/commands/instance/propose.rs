@@ -5,7 +5,7 @@ use std::path::PathBuf;
 use quorate_api::meaning::Exit;
 use quorate_api::outcome::{Answer, ExplainStep, Outcome, Rejection, RejectionCode, StepKind};
 use quorate_api::proposal::{Expect, Propose};
-use quorate_client::{WriteOptions, random_id};
+use quorate_client::random_id;
 
 use crate::commands::auth::key;
 use crate::commands::instance::write::{NEW_KEY_HINT, WriteArgs, print_rejection, report_rejection};
@@ -61,9 +61,9 @@ pub(crate) struct ProposeArgs {
 pub(crate) async fn run(context: &mut Context, args: ProposeArgs) -> Result<Exit, CliError> {
     let target = Target::parse(&args.target)?;
     let propose = body(&args)?;
-    let (key, options) = args.write.options();
+    let (key, mut options) = args.write.options();
     let traceparent = args.trace.clone().map(|given| if given.is_empty() { new_trace() } else { given });
-    let options = WriteOptions { explain: args.explain, traceparent, ..options };
+    (options.explain, options.traceparent) = (args.explain, traceparent);
     let Target { machine, id } = &target;
     // A retry of a signed proposal must sign the same expiry time. So the retry hint shows `--until` after the idempotency key.
     let (sent, key) = match &args.sign {

@@ -34,10 +34,11 @@ impl WriteArgs {
     /// Returns the idempotency key of this command, and write options that use the key as their request id. The key is random if the user gave no `--key`.
     pub(crate) fn options(&self) -> (String, WriteOptions) {
         let key = self.key.clone().unwrap_or_else(|| format!("{:032x}", random_id()));
-        let request_id = Some(RequestId::Key(key.clone()));
-        let age = self.age.unwrap_or_default();
-        let actor = self.actor.clone();
-        (key, WriteOptions { request_id, age, actor, ..WriteOptions::default() })
+        let mut options = WriteOptions::default()
+            .with_request_id(RequestId::Key(key.clone()))
+            .with_age(self.age.unwrap_or_default());
+        options.actor.clone_from(&self.actor);
+        (key, options)
     }
 
     /// Returns the hint that tells the user how to retry safely when a command's outcome is unknown.

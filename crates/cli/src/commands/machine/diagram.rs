@@ -40,9 +40,9 @@ pub(crate) async fn run(
 ) -> Result<Exit, CliError> {
     let (source, format) = (args.source.as_str(), args.format);
     let (name, draw): (_, fn(&Definition, &Counts) -> String) = match format {
-        DiagramFormat::Text => ("text", diagram::text),
-        DiagramFormat::Svg => ("svg", diagram::svg),
-        DiagramFormat::Mermaid => ("mermaid", diagram::mermaid),
+        DiagramFormat::Text => (quorate_client::DiagramFormat::Text, diagram::text),
+        DiagramFormat::Svg => (quorate_client::DiagramFormat::Svg, diagram::svg),
+        DiagramFormat::Mermaid => (quorate_client::DiagramFormat::Mermaid, diagram::mermaid),
     };
     if Format::of_file_name(source).is_none() {
         quorate_machine::check_name(source).map_err(|why| {
@@ -63,9 +63,13 @@ pub(super) async fn print_diagram(
     context: &mut Context,
     name: &str,
     version: Option<u64>,
-    format: &str,
+    format: quorate_client::DiagramFormat,
 ) -> Result<Exit, CliError> {
-    match context.client.diagram(name, version, format).await {
+    let result = match version {
+        Some(version) => context.client.diagram_of_version(name, version, format).await,
+        None => context.client.diagram(name, format).await,
+    };
+    match result {
         Ok(print_diagram) => context.output.line(print_diagram.trim_end())?,
         Err(error) => return Err(context.explain(error, name).await),
     }

@@ -38,9 +38,13 @@ pub(crate) async fn run(context: &mut Context, args: MigrateArgs) -> Result<Exit
         return Ok(if is_complete { Exit::Ok } else { Exit::Error });
     }
     let all: u64 = plan.rows.iter().map(|row| row.instances).sum();
-    let (mut moved, mut failed, mut cursor) = (0, 0, None);
+    let (mut moved, mut failed, mut cursor) = (0, 0, None::<String>);
     loop {
-        let batch = match context.client.migrate(machine, cursor).await {
+        let result = match &cursor {
+            Some(cursor) => context.client.continue_migration(machine, cursor).await,
+            None => context.client.migrate(machine).await,
+        };
+        let batch = match result {
             Ok(batch) => batch,
             Err(error) => {
                 // Do not say that nothing was changed if earlier batches have moved instances.

@@ -9,6 +9,7 @@ mod simulate;
 
 use quorate_api::definition::MachineSummary;
 use quorate_api::meaning::Exit;
+use quorate_client::{DiagramFormat, PageQuery};
 
 use crate::commands::machine::diagram::print_diagram;
 use crate::context::Context;
@@ -44,7 +45,9 @@ pub(crate) async fn run(context: &mut Context, command: MachineCommand) -> Resul
 async fn list(context: &mut Context, limit: Option<u64>) -> Result<Exit, CliError> {
     let head = ["MACHINE", "VERSION", "INSTANCES", "HASH", "DESCRIPTION"];
     let request = async |context: &Context, page_len, cursor| {
-        Ok(context.client.machines(Some(page_len), cursor).await?)
+        let mut page = PageQuery::default().with_limit(page_len);
+        page.cursor = cursor;
+        Ok(context.client.machines(&page).await?)
     };
     if pages::show(context, limit, None, &head, machine_row, request).await?.is_some() {
         note("there are more; a larger --limit shows them");
@@ -65,9 +68,9 @@ fn machine_row(machine: &MachineSummary) -> Vec<String> {
 async fn show(context: &mut Context, name: &str, version: Option<u64>) -> Result<Exit, CliError> {
     quorate_machine::check_name(name).map_err(|why| CliError::usage(format!("`{name}`: {why}")))?;
     if context.output.is_table() {
-        return print_diagram(context, name, version, "text").await;
+        return print_diagram(context, name, version, DiagramFormat::Text).await;
     }
-    match context.client.machine(name, version).await {
+    match context.definition(name, version).await {
         Ok(definition) => context.output.value(&definition)?,
         Err(error) => return Err(context.explain(error, name).await),
     }

@@ -47,7 +47,9 @@ pub(crate) async fn join(config: &mut ServerConfig) -> Result<Listeners, CliErro
     })?;
     // The join request uses the node's own certificate as its TLS client certificate.
     let tls = config.certs.as_deref().map(Tls::open).transpose()?.map(|tls| tls.api_client());
-    let client = Client::new(ClientConfig { tls, ..ClientConfig::new(vec![Endpoint::parse(&member)?]) })?;
+    let mut client = ClientConfig::new(vec![Endpoint::parse(&member)?]);
+    client.tls = tls;
+    let client = Client::new(client)?;
     let named = config
         .dump()
         .into_iter()

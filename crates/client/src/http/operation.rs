@@ -1,0 +1,142 @@
+//! The description of an API call, from which each attempt builds its HTTP request.
+
+use std::fmt::{Display, Write as _};
+use std::time::Duration;
+
+use bytes::Bytes;
+use hyper::Method;
+use hyper::header::{HeaderName, HeaderValue};
+use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
+use quorate_api::problem::WasApplied;
+use serde::Serialize;
+
+use crate::error::ClientError;
+
+/// The slowest upload rate that the client plans for, in bytes per second.
+const MIN_UPLOAD_RATE: u64 = 256 << 10;
+/// Everything but the unreserved characters of RFC 3986, section 2.3.
+const RESERVED: &AsciiSet = &NON_ALPHANUMERIC.remove(b'-').remove(b'.').remove(b'_').remove(b'~');
+
+#[derive(Clone, Debug)]
+pub(crate) struct Operation {
+    pub(crate) method: Method,
+    /// Path and query, percent-encoded.
+    pub(crate) path: String,
+    pub(crate) content_type: &'static str,
+    pub(crate) headers: Vec<(HeaderName, HeaderValue)>,
+    pub(crate) body: Bytes,
+    /// The age of the idempotency key at the start of the call, if there is a key.
+    pub(crate) age: Option<Duration>,
+    /// Whether sending the request twice has the same effect as sending it once.
+    pub(crate) idempotent: bool,
+    /// Whether to send the remaining time as `?timeout=`.
+    pub(crate) sends_timeout: bool,
+    /// Whether the response is NDJSON, so that a truncated body is still useful.
+    pub(crate) is_batch: bool,
+    /// How long the node may hold the request on purpose (long polling).
+    pub(crate) wait: Duration,
+}
+
+impl Operation {
+    /// An operation without a body. Each of `segments` is percent-encoded, so ids may contain `/`.
+    pub(crate) fn new(method: Method, segments: &[&str]) -> Operation {
+        let mut path = String::with_capacity(128);
+        for segment in segments {
+            path.push('/');
+            path.extend(utf8_percent_encode(segment, RESERVED));
+        }
+        Operation {
+            idempotent: method == Method::GET,
+            method,
+            path,
+            content_type: "application/json",
+            headers: Vec::new(),
+            body: Bytes::new(),
+            age: None,
+            sends_timeout: true,
+            is_batch: false,
+            wait: Duration::ZERO,
+        }
+    }
+
+    pub(crate) fn get(segments: &[&str]) -> Operation {
+        Operation::new(Method::GET, segments)
+    }
+
+    pub(crate) fn post(segments: &[&str]) -> Operation {
+        Operation::new(Method::POST, segments)
+    }
+
+    /// Every PUT in the API is idempotent.
+    pub(crate) fn put(segments: &[&str]) -> Operation {
+        Operation::new(Method::PUT, segments).idempotent()
+    }
+
+    pub(crate) fn delete(segments: &[&str]) -> Operation {
+        Operation::new(Method::DELETE, segments)
+    }
+
+    /// Appends a query parameter, unless `value` is `None`.
+    pub(crate) fn query(mut self, name: &str, value: Option<impl Display>) -> Operation {
+        if let Some(value) = value {
+            let separator = self.query_separator();
+            let _ =
+                write!(self.path, "{separator}{name}={}", utf8_percent_encode(&value.to_string(), RESERVED));
+        }
+        self
+    }
+
+    pub(super) fn query_separator(&self) -> char {
+        if self.path.contains('?') { '&' } else { '?' }
+    }
+
+    pub(crate) fn header(
+        mut self,
+        name: &'static str,
+        value: Option<&str>,
+    ) -> Result<Operation, ClientError> {
+        if let Some(value) = value {
+            let value = HeaderValue::from_str(value).map_err(|_| {
+                ClientError::InvalidArgument(format!(
+                    "invalid {name} header {value:?}: must be printable ASCII"
+                ))
+            })?;
+            self.headers.push((HeaderName::from_static(name), value));
+        }
+        Ok(self)
+    }
+
+    pub(crate) fn body(self, content_type: &'static str, body: impl Into<Bytes>) -> Operation {
+        Operation { content_type, body: body.into(), ..self }
+    }
+
+    pub(crate) fn json(self, body: &impl Serialize) -> Result<Operation, ClientError> {
+        let body =
+            serde_json::to_vec(body).map_err(|error| ClientError::InvalidArgument(error.to_string()))?;
+        Ok(self.body("application/json", body))
+    }
+
+    /// Allows retries after an unknown outcome, and hedging.
+    pub(crate) fn idempotent(self) -> Operation {
+        Operation { idempotent: true, ..self }
+    }
+
+    /// For routes that have no `timeout` parameter, or give it another meaning.
+    pub(crate) fn without_timeout(self) -> Operation {
+        Operation { sends_timeout: false, ..self }
+    }
+
+    /// How much longer than usual a healthy node may stay silent: it reads the whole body first.
+    pub(crate) fn expected_delay(&self) -> Duration {
+        self.wait + Duration::from_millis(self.body.len() as u64 * 1_000 / MIN_UPLOAD_RATE)
+    }
+
+    pub(crate) fn is_read(&self) -> bool {
+        self.method == Method::GET
+    }
+
+    /// What to report if the response is missing or invalid.
+    pub(crate) fn applied_if_in_doubt(&self) -> WasApplied {
+        if self.is_read() { WasApplied::No } else { WasApplied::Unknown }
+    }
+}

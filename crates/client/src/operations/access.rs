@@ -1,0 +1,47 @@
+//! Principals, their roles and their signing keys.
+
+use quorate_api::access::{AddPrincipal, PrincipalChanged, PrincipalList};
+use quorate_api::signed::AddKey;
+
+use crate::auth::signing::SigningKey;
+use crate::client::Client;
+use crate::error::ClientError;
+use crate::http::Operation;
+use crate::operations::options::{RequestId, WriteOptions};
+
+/// Access control.
+impl Client {
+    /// Lists all principals with their roles.
+    pub async fn principals(&self) -> Result<PrincipalList, ClientError> {
+        self.call(&Operation::get(&["v1", "principals"])).await
+    }
+
+    /// Adds a principal, identified by a token hash or by the name in its client certificate.
+    pub async fn add_principal(
+        &self,
+        name: &str,
+        principal: &AddPrincipal,
+    ) -> Result<PrincipalChanged, ClientError> {
+        self.call(&Operation::put(&["v1", "principals", name]).json(principal)?).await
+    }
+
+    /// Revokes a principal on all nodes.
+    pub async fn revoke_principal(&self, name: &str) -> Result<PrincipalChanged, ClientError> {
+        let options = WriteOptions::default().with_request_id(RequestId::random());
+        self.call(&Operation::delete(&["v1", "principals", name]).options(&options)?).await
+    }
+
+    /// Registers the public half of `key`, and stores the cluster id in `key`, because every signature covers it.
+    pub async fn add_key(&self, key: &mut SigningKey) -> Result<PrincipalChanged, ClientError> {
+        let body = AddKey { public_key: key.public_key() };
+        let changed: PrincipalChanged =
+            self.call(&Operation::put(&["v1", "principals", key.name(), "key"]).json(&body)?).await?;
+        key.set_cluster(changed.cluster.clone());
+        Ok(changed)
+    }
+
+    /// Revokes a principal's signing key. Signatures already in histories stay valid.
+    pub async fn revoke_key(&self, name: &str) -> Result<PrincipalChanged, ClientError> {
+        self.call(&Operation::delete(&["v1", "principals", name, "key"]).idempotent()).await
+    }
+}

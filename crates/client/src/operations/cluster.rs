@@ -1,0 +1,78 @@
+//! Cluster status, membership changes, and the health of single nodes.
+
+use quorate_api::cluster::{
+    AddMember, ClusterStatus, Health, LeaderIs, MemberAdded, MemberChanged, NodeConfig, Transfer,
+};
+
+use crate::client::Client;
+use crate::error::ClientError;
+use crate::http::Operation;
+
+/// The cluster.
+impl Client {
+    /// Returns the status of every member. If the first node cannot reach the leader, the client asks the other endpoints too and returns the most complete view.
+    pub async fn cluster(&self) -> Result<ClusterStatus, ClientError> {
+        self.best_status().await.map(|(_, status)| status)
+    }
+
+    /// Transfers leadership to the voter that can take over soonest. Not retried after an unknown outcome.
+    pub async fn transfer_leadership(&self) -> Result<LeaderIs, ClientError> {
+        self.call_admin(&transfer(None)?).await
+    }
+
+    /// Transfers leadership to `node`. Check the response: another node may win the election.
+    pub async fn transfer_leadership_to(&self, node: u64) -> Result<LeaderIs, ClientError> {
+        self.call_admin(&transfer(Some(node))?.idempotent()).await
+    }
+
+    /// Adds a node. It is retried after an unknown outcome only if `member.id` is set. Adding a learner again with the same id and address succeeds; adding a voter again is refused.
+    pub async fn add_member(&self, member: &AddMember) -> Result<MemberAdded, ClientError> {
+        let operation = Operation::post(&["v1", "cluster", "members"]).json(member)?;
+        self.call_admin(&Operation { idempotent: member.id.is_some(), ..operation }).await
+    }
+
+    /// Makes a learner a voter as soon as it has caught up.
+    pub async fn promote_member(&self, node: u64) -> Result<MemberChanged, ClientError> {
+        self.call_admin(
+            &Operation::post(&["v1", "cluster", "members", &node.to_string(), "promote"]).idempotent(),
+        )
+        .await
+    }
+
+    /// Removes a node permanently. Not retried after an unknown outcome.
+    pub async fn remove_member(&self, node: u64) -> Result<MemberChanged, ClientError> {
+        self.call_admin(&Operation::delete(&["v1", "cluster", "members", &node.to_string()])).await
+    }
+
+    /// Returns the settings of the responding node, with secrets masked.
+    pub async fn config(&self) -> Result<NodeConfig, ClientError> {
+        self.call(&Operation::get(&["v1", "config"]).without_timeout()).await
+    }
+
+    /// Returns the metrics of the responding node in the Prometheus text format.
+    pub async fn metrics(&self) -> Result<String, ClientError> {
+        self.call_text(&Operation::get(&["metrics"]).without_timeout()).await
+    }
+
+    /// Runs the liveness checks.
+    ///
+    /// # Errors
+    ///
+    /// [`ClientError::NotAccepted`] if no endpoint is live.
+    pub async fn live(&self) -> Result<Health, ClientError> {
+        self.call(&Operation::get(&["livez"]).query("verbose", Some(true)).without_timeout()).await
+    }
+
+    /// Runs the readiness checks.
+    ///
+    /// # Errors
+    ///
+    /// [`ClientError::NotAccepted`] if no endpoint is ready.
+    pub async fn ready(&self) -> Result<Health, ClientError> {
+        self.call(&Operation::get(&["readyz"]).query("verbose", Some(true)).without_timeout()).await
+    }
+}
+
+fn transfer(to: Option<u64>) -> Result<Operation, ClientError> {
+    Operation::post(&["v1", "cluster", "transfer"]).json(&Transfer { to })
+}

@@ -1,0 +1,174 @@
+//! Reads and writes of single instances, transactions and sessions.
+
+use std::time::{Duration, Instant};
+
+use quorate_api::cluster::{OpenSession, SessionOpened};
+use quorate_api::header::{QUORATE_SIGNATURE, format_session};
+use quorate_api::history::HistoryPage;
+use quorate_api::instance::{Count, CreateInstance, Instance, ListPage};
+use quorate_api::outcome::{Answer, Outcome};
+use quorate_api::proposal::Propose;
+use quorate_api::take::{Deletion, Take, TakeOutcome};
+use quorate_api::transaction::{Transaction, TransactionOutcome};
+
+use crate::auth::signing::SignedProposal;
+use crate::client::{Client, decode};
+use crate::error::ClientError;
+use crate::http::Operation;
+use crate::operations::options::{HistoryQuery, ListQuery, WriteOptions};
+
+/// The longest poll of `take`. Short polls stay within the request timeout and notice a dead node quickly.
+const MAX_POLL: Duration = Duration::from_millis(800);
+
+/// Instances.
+impl Client {
+    /// Creates an instance. The outcome is `Created` or `Rejected`.
+    pub async fn create(
+        &self,
+        machine: &str,
+        create: &CreateInstance,
+        options: &WriteOptions,
+    ) -> Result<Outcome, ClientError> {
+        let operation = Operation::post(&["v1", "machines", machine, "instances"]).json(create)?;
+        self.call(&operation.options(&self.with_key(options))?).await
+    }
+
+    /// Proposes an event or a target state. The outcome is `Committed`, `Ignored` or `Rejected`.
+    ///
+    /// See the [crate documentation](crate) for an example.
+    pub async fn propose(
+        &self,
+        machine: &str,
+        id: &str,
+        propose: &Propose,
+        options: &WriteOptions,
+    ) -> Result<Answer, ClientError> {
+        self.call(&proposal(machine, id, &self.with_key(options))?.json(propose)?).await
+    }
+
+    /// Sends a signed proposal. Ignores `options.request_id` and `options.actor`, because the signed text already has an idempotency key and the signer's name.
+    pub async fn propose_signed(
+        &self,
+        signed: &SignedProposal,
+        options: &WriteOptions,
+    ) -> Result<Answer, ClientError> {
+        let options = WriteOptions { request_id: None, actor: None, ..options.clone() };
+        let operation = proposal(&signed.machine, &signed.id, &options)?
+            .header(QUORATE_SIGNATURE, Some(&signed.signature))?
+            .body("application/json", signed.text.clone())
+            .idempotent();
+        self.call(&Operation { age: Some(options.age), ..operation }).await
+    }
+
+    /// Proposes an event to the oldest instance in a state, waiting up to `wait` for one. A retry with the same request id gets the same instance.
+    ///
+    /// A worker must pass the last revision it received as `expect.revision` in every later proposal, including heartbeats. Otherwise it may change a job that has been handed to another worker.
+    pub async fn take(
+        &self,
+        machine: &str,
+        take: &Take,
+        wait: Duration,
+        options: &WriteOptions,
+    ) -> Result<TakeOutcome, ClientError> {
+        let (deadline, mut after) = (Instant::now() + wait, None);
+        // All polls share one request id, and therefore one commit status.
+        let base = Operation::post(&["v1", "machines", machine, "take"])
+            .json(take)?
+            .options(&self.with_key(options))?;
+        let mut unknown = false;
+        loop {
+            let left = deadline.saturating_duration_since(Instant::now()).min(MAX_POLL);
+            let wait = (!left.is_zero()).then(|| format!("{}ms", left.as_millis().max(1)));
+            let poll = Operation { wait: left, ..base.clone().query("wait", wait).query("after", after) };
+            let mut attempts = self.begin_call();
+            attempts.unknown = unknown;
+            let outcome = decode(&poll, &self.send_with_retry(&poll, &mut attempts).await?)?;
+            unknown = attempts.unknown;
+            let TakeOutcome::None { after: next } = outcome else { return Ok(outcome) };
+            if left.is_zero() {
+                return Ok(outcome);
+            }
+            after = Some(next);
+        }
+    }
+
+    /// Applies several creations and proposals atomically.
+    pub async fn transact(
+        &self,
+        transaction: &Transaction,
+        options: &WriteOptions,
+    ) -> Result<TransactionOutcome, ClientError> {
+        let operation = Operation::post(&["v1", "transactions"]).json(transaction)?;
+        self.call(&operation.options(&self.with_key(options))?).await
+    }
+
+    /// Deletes an instance and its history. The deletion is rejected unless the instance is in a final state.
+    pub async fn delete(
+        &self,
+        machine: &str,
+        id: &str,
+        options: &WriteOptions,
+    ) -> Result<Deletion, ClientError> {
+        self.call(&deletion(machine, id, &self.with_key(options))?).await
+    }
+
+    /// Deletes an instance in any state. Requires the operator role; the node logs `reason`.
+    pub async fn force_delete(
+        &self,
+        machine: &str,
+        id: &str,
+        reason: &str,
+        options: &WriteOptions,
+    ) -> Result<Deletion, ClientError> {
+        let operation = deletion(machine, id, &self.with_key(options))?;
+        self.call(&operation.query("force", Some(true)).query("reason", Some(reason))).await
+    }
+
+    /// Reads an instance.
+    pub async fn instance(&self, machine: &str, id: &str) -> Result<Instance, ClientError> {
+        self.call(&Operation::get(&["v1", "machines", machine, "instances", id])).await
+    }
+
+    /// Lists one page of the instances that match `query`.
+    pub async fn list(&self, machine: &str, query: &ListQuery) -> Result<ListPage, ClientError> {
+        let operation = Operation::get(&["v1", "machines", machine, "instances"])
+            .query("state", query.state.as_ref())
+            .query("older_than", query.older_than.map(|age| format!("{}ms", age.as_millis())))
+            .query("where", query.condition.as_ref())
+            .query("limit", query.limit)
+            .query("cursor", query.cursor.as_ref());
+        self.call(&operation).await
+    }
+
+    /// Counts the instances of a machine by state.
+    pub async fn count(&self, machine: &str) -> Result<Count, ClientError> {
+        self.call(&Operation::get(&["v1", "machines", machine, "count"])).await
+    }
+
+    /// Returns one page of an instance's history, oldest first.
+    pub async fn history(
+        &self,
+        machine: &str,
+        id: &str,
+        query: &HistoryQuery,
+    ) -> Result<HistoryPage, ClientError> {
+        let operation = Operation::get(&["v1", "machines", machine, "instances", id, "history"]);
+        self.call(&operation.query("from", query.from).query("limit", query.limit)).await
+    }
+
+    /// Opens a session for [`RequestId::Session`](crate::RequestId::Session). Opening it again has no effect.
+    pub async fn open_session(&self, session: u128) -> Result<SessionOpened, ClientError> {
+        let body = OpenSession { id: format_session(session) };
+        self.call(&Operation::post(&["v1", "sessions"]).json(&body)?.idempotent()).await
+    }
+}
+
+fn proposal(machine: &str, id: &str, options: &WriteOptions) -> Result<Operation, ClientError> {
+    Operation::post(&["v1", "machines", machine, "instances", id, "proposals"])
+        .query("explain", options.explain.then_some(true))
+        .options(options)
+}
+
+fn deletion(machine: &str, id: &str, options: &WriteOptions) -> Result<Operation, ClientError> {
+    Operation::delete(&["v1", "machines", machine, "instances", id]).options(options)
+}

@@ -1,0 +1,112 @@
+//! Machine definitions and migrations.
+
+use quorate_api::definition::{DefinitionApplied, MachineDefinition, MachineList};
+use quorate_api::migration::{MigrationBatch, MigrationPlan};
+use quorate_api::take::{DeletedMachine, Deletion};
+
+use crate::client::Client;
+use crate::error::ClientError;
+use crate::http::Operation;
+use crate::operations::options::{DefinitionFormat, DiagramFormat, PageQuery, WriteOptions};
+
+/// Machines.
+impl Client {
+    /// Uploads a machine definition. Uploading the same definition again has no effect.
+    ///
+    /// # Errors
+    ///
+    /// An invalid definition is [`ClientError::Refused`], with the details in `problem.errors`.
+    pub async fn apply(
+        &self,
+        machine: &str,
+        format: DefinitionFormat,
+        text: String,
+    ) -> Result<DefinitionApplied, ClientError> {
+        let content_type = match format {
+            DefinitionFormat::Toml => "application/toml",
+            DefinitionFormat::Json => "application/json",
+        };
+        self.call(&Operation::put(&["v1", "machines", machine]).body(content_type, text)).await
+    }
+
+    /// Lists one page of machines.
+    pub async fn machines(&self, page: &PageQuery) -> Result<MachineList, ClientError> {
+        self.call(
+            &Operation::get(&["v1", "machines"])
+                .query("limit", page.limit)
+                .query("cursor", page.cursor.as_ref()),
+        )
+        .await
+    }
+
+    /// Returns the latest definition of a machine.
+    pub async fn machine(&self, machine: &str) -> Result<MachineDefinition, ClientError> {
+        self.call(&Operation::get(&["v1", "machines", machine])).await
+    }
+
+    /// Returns a specific version of a machine's definition.
+    pub async fn machine_version(
+        &self,
+        machine: &str,
+        version: u64,
+    ) -> Result<MachineDefinition, ClientError> {
+        self.call(&Operation::get(&["v1", "machines", machine]).query("version", Some(version))).await
+    }
+
+    /// Draws the latest version of a machine, with the number of instances in each state.
+    pub async fn diagram(&self, machine: &str, format: DiagramFormat) -> Result<String, ClientError> {
+        self.call_text(&diagram(machine, format)).await
+    }
+
+    /// Like [`diagram`](Self::diagram), for a specific version.
+    pub async fn diagram_of_version(
+        &self,
+        machine: &str,
+        version: u64,
+        format: DiagramFormat,
+    ) -> Result<String, ClientError> {
+        self.call_text(&diagram(machine, format).query("version", Some(version))).await
+    }
+
+    /// Deletes a machine. The deletion is rejected if the machine has instances.
+    pub async fn delete_machine(
+        &self,
+        machine: &str,
+        options: &WriteOptions,
+    ) -> Result<Deletion<DeletedMachine>, ClientError> {
+        self.call(&Operation::delete(&["v1", "machines", machine]).options(&self.with_key(options))?).await
+    }
+
+    /// Shows where [`migrate`](Self::migrate) would move the instances of older versions.
+    pub async fn migration(&self, machine: &str) -> Result<MigrationPlan, ClientError> {
+        self.call(&Operation::get(&["v1", "machines", machine, "migration"])).await
+    }
+
+    /// Migrates a first batch of instances to the latest version. While the response has a `cursor`, pass it to [`continue_migration`](Self::continue_migration).
+    pub async fn migrate(&self, machine: &str) -> Result<MigrationBatch, ClientError> {
+        self.call(&migrate(machine)).await
+    }
+
+    /// Migrates the batch of instances after `cursor`.
+    pub async fn continue_migration(
+        &self,
+        machine: &str,
+        cursor: &str,
+    ) -> Result<MigrationBatch, ClientError> {
+        self.call(&migrate(machine).query("cursor", Some(cursor))).await
+    }
+}
+
+fn diagram(machine: &str, format: DiagramFormat) -> Operation {
+    let format = match format {
+        DiagramFormat::Text => "text",
+        DiagramFormat::Svg => "svg",
+        DiagramFormat::Mermaid => "mermaid",
+    };
+    Operation::get(&["v1", "machines", machine, "diagram"]).query("format", Some(format))
+}
+
+/// Idempotent, because no instance is migrated twice.
+fn migrate(machine: &str) -> Operation {
+    Operation::post(&["v1", "machines", machine, "migration"]).idempotent()
+}

@@ -4,7 +4,7 @@ FROM rust:1-slim-bookworm AS build
 WORKDIR /src
 COPY . .
 RUN --mount=type=cache,target=/usr/local/cargo/registry --mount=type=cache,target=/src/target \
-    cargo build --locked --profile dist --features otlp && cp target/dist/quorate /quorate
+    cargo build --locked --profile dist && cp target/dist/quorate /quorate
 
 # The same Debian release as above, because the program uses its libc.
 FROM debian:bookworm-slim

@@ -110,8 +110,8 @@ struct Load {
     /// Where the nodes keep their data while they run; a fresh directory below it is made and removed.
     #[arg(long, default_value = ".")]
     dir: PathBuf,
-    /// For `embedded` and `server`: use TLS on all connections, and trace one of 100 proposals. The servers must be built with
-    /// the feature `otlp`. Their metrics are read each second.
+    /// For `embedded` and `server`: use TLS on all connections, and trace one of 100 proposals. Their metrics
+    /// are read each second.
     #[arg(long)]
     production: bool,
     /// For `server`: the number of proposals in each request.

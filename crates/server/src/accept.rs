@@ -95,7 +95,7 @@ fn protocol(app: &App) -> auto::Builder<TokioExecutor> {
         .max_buf_size(MAX_HEAD_BYTES as usize)
         .http2()
         .timer(TokioTimer::new())
-        .max_concurrent_streams(app.limits.max_streams_len)
+        .max_concurrent_streams(app.limits.max_streams)
         .initial_stream_window_size(STREAM_WINDOW_BYTES)
         .initial_connection_window_size(CONNECTION_WINDOW_BYTES)
         .max_send_buf_size(SEND_BUFFER_BYTES)
@@ -209,7 +209,8 @@ async fn serve(stream: Stream, state: Arc<Connection>, occupant: &Occupant, app:
     let mut stopped = pin!(app.stopping.child_token().cancelled_owned());
     // Check periodically whether to close the connection: it is idle, or the client does not read its answer.
     // Incomplete request heads and HTTP/2 pings do not count as activity. One timer per connection is cheaper than one per request.
-    let mut looks = tokio::time::interval(app.timeouts.header.min(app.timeouts.answer) / 4 + MIN_LOOK_PAUSE);
+    let mut looks =
+        tokio::time::interval(app.timeouts.header.min(app.timeouts.response) / 4 + MIN_LOOK_PAUSE);
     looks.set_missed_tick_behavior(MissedTickBehavior::Delay);
     let (mut told, mut was_idle) = (false, false);
     loop {

@@ -18,7 +18,7 @@ use hyper::http::{HeaderMap, HeaderName, HeaderValue, Method, header};
 use quorate_api::access::Role;
 use quorate_api::header::QUORATE_IS_LEADER;
 use quorate_api::problem::ProblemCode;
-use tracing::{Instrument, Span};
+use tracing::Instrument;
 
 use crate::app::App;
 use crate::call::{Call, media_type, overloaded};
@@ -34,20 +34,20 @@ pub(crate) async fn answer(app: &App, connection: &Arc<Connection>, mut request:
     let (method, path) = (request.method().clone(), request.uri().path());
     let route = routes::find(&method, path);
     let pattern = route.map_or_else(|| routes::pattern(path), |route| route.path);
-    let traced = app.tracer.begin(&mut request);
-    let lines = traced.as_ref().map_or_else(Span::none, |traced| traced.lines());
+    let lines = telemetry::request_span(request.headers(), &method, pattern);
+    if let Some(context) = telemetry::ProposalContext::of(&lines) {
+        request.extensions_mut().insert(context);
+    }
     let mut exchange = connection.begin();
     let response = {
         let admitted = pin!(admit(app, connection, &mut exchange, route, request));
-        telemetry::guarded(admitted).instrument(lines.clone()).await
+        crate::task::guarded(admitted).instrument(lines.clone()).await
     };
     let reads = method == Method::GET || method == Method::HEAD;
     let mut response = hold_answer(app, exchange, reads, response).await;
     let status = response.status().as_u16();
     lines.in_scope(|| app.telemetry.count_request(&method, pattern, status, begin.elapsed()));
-    if let Some(traced) = traced {
-        app.tracer.end(traced, &method, pattern, status);
-    }
+    telemetry::record_status(&lines, status);
     if method == Method::HEAD
         && let Some(bytes) = std::mem::take(response.body_mut()).size_hint().exact()
     {
@@ -128,7 +128,7 @@ async fn hold_answer(app: &App, mut exchange: Exchange, reads: bool, response: R
         parts = refused;
         bytes = whole(body).await;
     }
-    Response::from_parts(parts, Body::from(exchange.answer(bytes, app.timeouts.answer)))
+    Response::from_parts(parts, Body::from(exchange.answer(bytes, app.timeouts.response)))
 }
 
 /// The body of an answer that is not streamed. It is complete, so this neither waits nor copies.

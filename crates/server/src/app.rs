@@ -25,7 +25,6 @@ use crate::quota::{FairLock, Permit, Quota, Turn};
 use crate::rules::{Hosts, Rules};
 use crate::task::boxed;
 use crate::telemetry::Telemetry;
-use crate::traces::Tracer;
 use crate::translate;
 use crate::waiting::Lines;
 
@@ -83,7 +82,6 @@ pub(crate) struct AppState {
     /// The node's capacity for pending proposals, in bytes.
     proposals: Arc<Quota>,
     pub(crate) interrupts: Interrupts,
-    pub(crate) tracer: Tracer,
     /// Makes expensive requests, such as long lists, run one at a time, so that they do not starve small requests.
     pub(crate) large: FairLock,
     /// The queues of `take` requests that wait for an instance.
@@ -109,13 +107,12 @@ impl App {
             limits: config.limits.clone(),
             timeouts: config.timeouts.clone(),
             hosts: Hosts::of(config),
-            access: Rules::new(config.operators.clone()),
+            access: Rules::new(config.access.operators.clone()),
             budget: Quota::new(config.limits.max_http_bytes),
             requests: Quota::new(config.limits.max_requests),
             waiting_requests: Quota::new(config.limits.max_waiting_requests),
-            proposals: Quota::new(config.replication.max_pending_bytes),
+            proposals: Quota::new(config.limits.max_pending_bytes),
             interrupts: Interrupts::default(),
-            tracer: Tracer::new(config.traces.clone()),
             large: FairLock::default(),
             lines: Lines::default(),
             hub: Arc::default(),
@@ -157,9 +154,7 @@ impl App {
         let permit =
             client.map(|client| self.proposals.acquire(client, charge).ok_or(ProposeError::Overloaded));
         let permit = permit.transpose()?;
-        let traced = trace.filter(|trace| trace.is_exported);
-        let (trace, baggage) =
-            traced.map_or((None, None), |traced| (Some(traced.traceparent()), traced.baggage.clone()));
+        let (trace, baggage) = trace.map_or((None, None), |trace| (Some(trace.traceparent), trace.baggage));
         let records = explain || trace.is_some();
         let proposal =
             Proposal { command, request_id, age, principal, actor, trace, baggage, explain: records };

@@ -19,7 +19,7 @@ use crate::task::boxed;
 pub(crate) async fn backup(app: App, call: Call) -> Result<Response, Failure> {
     call.allow(&[])?;
     let (left, parts) = start(&app, Interrupt::register(&app, &call)?).await?;
-    let (exchange, patience) = (Some(call.connection.begin()), app.timeouts.answer);
+    let (exchange, patience) = (Some(call.connection.begin()), app.timeouts.response);
     Ok(Parts { parts, left: Some(left), exchange, patience }.answer("application/octet-stream"))
 }
 

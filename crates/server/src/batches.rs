@@ -37,7 +37,7 @@ pub(crate) async fn submit(app: App, call: Call, mut body: Body) -> Result<Respo
     let (mut intake, answers) = lines(&app, &call, interrupt.clone())?;
     let (sender, parts) = mpsc::channel(MAX_PARTS_LEN);
     let exchange = Some(call.connection.begin());
-    let patience = app.timeouts.answer;
+    let patience = app.timeouts.response;
     // The reader task and the writer task cannot leak: both end when the client's connection closes.
     tokio::spawn(boxed(async move {
         if let Err(reason) = interrupt.guard(read(app, &mut body, call.connection, &mut intake)).await {

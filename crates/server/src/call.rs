@@ -26,7 +26,7 @@ use crate::caller::Caller;
 use crate::connection::{Connection, Held};
 use crate::problem::Failure;
 use crate::quota::ClientId;
-use crate::traces::RequestTrace;
+use crate::telemetry::ProposalContext;
 
 /// A parsed HTTP request, as the handlers receive it.
 pub(crate) struct Call {
@@ -34,7 +34,7 @@ pub(crate) struct Call {
     path: Vec<(&'static str, String)>,
     query: BTreeMap<String, String>,
     headers: HeaderMap,
-    trace: Option<Arc<RequestTrace>>,
+    trace: Option<ProposalContext>,
     /// The principal that sent the request. `None`: the server has no certificates, so it does not know its callers.
     pub(crate) caller: Option<Arc<Caller>>,
     /// The complete request body. Its size was checked against the limit.
@@ -65,7 +65,7 @@ pub(crate) struct WriteHeaders {
     /// The name of the caller.
     pub(crate) actor: Option<String>,
     /// The trace of the request.
-    pub(crate) trace: Option<Arc<RequestTrace>>,
+    pub(crate) trace: Option<ProposalContext>,
     /// The client whose share of the pending proposals the write uses. `None` for the server's own writes.
     pub(crate) client: Option<ClientId>,
     /// The size of the request, as an estimate for the size of its command.
@@ -222,7 +222,7 @@ impl Call {
     /// The consistency of a read.
     pub(crate) fn consistency(&self) -> Result<Consistency, Failure> {
         match self.text("consistency") {
-            // `lease` is an alias of `linearizable`. Whether leases are used depends on the setting `reads.by`, not on the request.
+            // `lease` is an alias of `linearizable`. Whether leases are used depends on the setting `reads.mode`, not on the request.
             None | Some("linearizable" | "lease") => Ok(Consistency::Linearizable),
             Some("stale") => Ok(Consistency::Stale),
             Some(other) => Err(Failure::invalid_argument(

@@ -140,7 +140,7 @@ pub(crate) fn fit_to_open_files(wanted: usize) -> Result<usize, String> {
     }
     if available < wanted {
         tracing::warn!(
-            "the limit on open files ({limit}) allows only {available} client connections; limits.max_connections_len needs a limit of {needed}"
+            "the limit on open files ({limit}) allows only {available} client connections; limits.max_connections needs a limit of {needed}"
         );
     }
     Ok(available.min(wanted))

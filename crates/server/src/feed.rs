@@ -227,14 +227,14 @@ mod tests {
     async fn a_reader_is_told_that_events_are_gone_also_if_the_hub_has_missed_them() {
         let directory = tempfile::tempdir().unwrap();
         let mut config = ServerConfig::default();
-        config.replication.segment_bytes = 4 << 20;
-        config.replication.election_timeout = Duration::from_millis(50);
-        config.replication.heartbeat = Duration::from_millis(10);
+        config.limits.segment_bytes = 4 << 20;
+        config.timeouts.election = Duration::from_millis(50);
+        config.timeouts.heartbeat = Duration::from_millis(10);
         let listener = TcpListener::bind("127.0.0.1:0").unwrap();
         let peer = listener.local_addr().unwrap().to_string();
         let limits = Limits { max_feed_bytes: 4_000, ..Limits::default() };
         let node = Node::builder(directory.path()).id(1).cluster(config.cluster.token.clone());
-        let node = node.listen_on(listener).peers(vec![(1, peer)]).config(config.replication.clone());
+        let node = node.listen_on(listener).peers(vec![(1, peer)]).config(config.node_config());
         let node = node.start(Registry::with_limits(limits)).await.unwrap();
         node.wait(|status| status.feature_level >= 4).await.unwrap();
         let app = App::new(node, &config);

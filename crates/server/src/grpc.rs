@@ -170,7 +170,7 @@ async fn admit(app: &App, connection: &Arc<Connection>, request: Request) -> Res
         let Ok(response) = others(app).health.oneshot(request(head, None)).await;
         (response, None)
     };
-    let timeout = app.timeouts.answer;
+    let timeout = app.timeouts.response;
     Ok(response.map(|body| Body::new(ResponseBody::new(body, exchange, timeout, is_stream, interrupt))))
 }
 
@@ -615,9 +615,9 @@ mod tests {
         let mut config = ServerConfig::default();
         config.node.data_dir = directory.to_owned();
         (config.listen.api, config.listen.peer) = ("127.0.0.1:0".to_owned(), "127.0.0.1:0".to_owned());
-        config.replication.segment_bytes = 4 << 20;
-        config.replication.election_timeout = Duration::from_millis(50);
-        config.replication.heartbeat = Duration::from_millis(10);
+        config.limits.segment_bytes = 4 << 20;
+        config.timeouts.election = Duration::from_millis(50);
+        config.timeouts.heartbeat = Duration::from_millis(10);
         let server = Server::start(config).await.unwrap();
         server.node().wait(|status| status.feature_level >= 4).await.unwrap();
         let origin: Uri = format!("http://{}", server.api_address()).parse().unwrap();

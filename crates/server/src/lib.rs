@@ -22,8 +22,8 @@
 //! - `feed.rs`, `hub.rs`, `webhooks.rs`: the change feed and webhooks
 //! - `proto.rs`, `grpc.rs`, `grpc_body.rs`: gRPC
 //! - `openapi.rs`: the OpenAPI document
-//! - `config.rs`, `settings.rs`: settings
-//! - `traces.rs`, `log.rs`: tracing and logging
+//! - `config/`: settings
+//! - `telemetry/`: logs, metrics and traces
 
 mod accept;
 mod access;
@@ -36,7 +36,6 @@ mod call;
 mod caller;
 mod cluster;
 mod config;
-mod config_file;
 mod connection;
 mod connection_limit;
 mod definitions;
@@ -48,12 +47,9 @@ mod hub;
 mod instances;
 mod interrupt;
 mod lines;
-mod log;
 mod messages;
 mod migration;
 mod openapi;
-#[cfg(feature = "otlp")]
-mod otlp;
 mod principals;
 mod probes;
 mod problem;
@@ -63,14 +59,12 @@ mod quota;
 mod routes;
 mod rules;
 mod server;
-mod settings;
 mod signed;
 mod steering;
 mod stream;
 mod take;
 mod task;
 mod telemetry;
-mod traces;
 mod transactions;
 mod translate;
 mod ui;
@@ -80,9 +74,10 @@ mod webhook_health;
 mod webhooks;
 
 pub use config::{
-    ClusterSettings, ConfigError, DumpedSetting, LimitSettings, ListenSettings, LogFormat, MemberSettings,
-    NodeSettings, Origin, Override, ServerConfig, TimeoutSettings, TraceSettings, WebhookSettings,
+    AccessSettings, AdvertiseSettings, ClusterSettings, ConfigError, EffectiveSetting, InvalidSetting,
+    LimitSettings, ListenSettings, LogFormat, LogSettings, MemberSettings, NodeSettings, Origin, Override,
+    ReadMode, ReadSettings, ServerConfig, TimeoutSettings, TlsSettings, TraceSettings, WebhookSettings,
 };
-pub use log::start_log;
 pub use server::{Listeners, RunningServer, Server, StartError};
+pub use telemetry::{TelemetryError, TelemetryGuard, init_telemetry};
 pub use ui::console_file;

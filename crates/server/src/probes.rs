@@ -48,7 +48,27 @@ pub(crate) async fn metrics(app: App, call: Call) -> Result<Response, Failure> {
         app.telemetry.instances.set(i64::try_from(instances).unwrap_or(i64::MAX));
         app.telemetry.state_bytes.set(i64::try_from(bytes).unwrap_or(i64::MAX));
     }
-    app.telemetry.page()
+    let page = app.telemetry.page().map_err(|_| Failure::internal(quorate_api::problem::WasApplied::No))?;
+    let content_type = [(hyper::header::CONTENT_TYPE, crate::telemetry::OPENMETRICS)];
+    Ok(axum_core::response::IntoResponse::into_response((content_type, page)))
+}
+
+/// `PUT /v1/log-level`
+pub(crate) async fn set_log_level(call: Call) -> Result<Response, Failure> {
+    use crate::telemetry::SetLogLevelError;
+    call.allow(&[])?;
+    let quorate_api::log::LogLevel { level } = call.json()?;
+    let set = crate::telemetry::set_log_level(&level).map_err(|error| match error {
+        SetLogLevelError::Invalid(message) => {
+            Failure::invalid_argument(message, r#"send {"level": "debug"}"#)
+        }
+        SetLogLevelError::NotInstalled => Failure::new(
+            quorate_api::problem::ProblemCode::Refused,
+            error.to_string(),
+            "change the level in that application",
+        ),
+    })?;
+    Ok(crate::problem::json(200, &set))
 }
 
 /// The checks that the caller excludes, as in `?exclude=disk,applied`.

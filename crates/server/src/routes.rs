@@ -14,7 +14,7 @@ use crate::app::App;
 use crate::call::Call;
 use crate::problem::{Failure, json};
 use crate::{
-    backup, batches, cluster, definitions, instances, log, migration, openapi, principals, probes, proposals,
+    backup, batches, cluster, definitions, instances, migration, openapi, principals, probes, proposals,
     steering, take, transactions, ui, watch, webhooks,
 };
 
@@ -304,7 +304,7 @@ static ROUTES: &[Route] = &[
         path: "/v1/log-level",
         does: "change the level of this node's log",
         needs: Some(Role::Operator),
-        handler: Whole(|_, call| Box::pin(log::set_level(call))),
+        handler: Whole(|_, call| Box::pin(probes::set_log_level(call))),
     },
     Route {
         method: "GET",
@@ -501,10 +501,9 @@ pub(crate) mod tests {
             let mut config = ServerConfig::default();
             config.node.data_dir = directory.path().to_owned();
             (config.listen.api, config.listen.peer) = ("127.0.0.1:0".to_owned(), "127.0.0.1:0".to_owned());
-            config.replication.segment_bytes = 4 << 20;
-            config.replication.election_timeout = Duration::from_millis(50);
-            config.replication.heartbeat = Duration::from_millis(10);
-            config.replication.max_feature_level = Some(level);
+            config.limits.segment_bytes = 4 << 20;
+            config.timeouts.election = Duration::from_millis(50);
+            config.timeouts.heartbeat = Duration::from_millis(10);
             let server = Server::start(config.clone()).await.unwrap();
             server.node().wait(|status| status.feature_level == u64::from(level)).await.unwrap();
             for (number, grant) in grants.iter().enumerate() {
@@ -655,7 +654,7 @@ pub(crate) mod tests {
         let directory = tempfile::tempdir().unwrap();
         let sockets = [1, 2, 3].map(|id| (id, TcpListener::bind("127.0.0.1:0").unwrap()));
         let mut config = ServerConfig::default();
-        config.replication.segment_bytes = 4 << 20;
+        config.limits.segment_bytes = 4 << 20;
         config.listen.api = "127.0.0.1:0".to_owned();
         let member = |(id, peer): &(u64, TcpListener)| {
             let peer = peer.local_addr().unwrap().to_string();

@@ -51,8 +51,6 @@ pub struct RunningServer {
     connections: TaskTracker,
     acceptor: JoinHandle<()>,
     patience: std::time::Duration,
-    /// The export of traces, if there is a collector.
-    export: Option<JoinHandle<()>>,
 }
 
 /// The reason why a server does not start. Every message has advice for the user.
@@ -105,20 +103,13 @@ impl Server {
         mut config: ServerConfig,
         listeners: Listeners,
     ) -> Result<RunningServer, StartError> {
-        let mut errors = Vec::new();
-        config.check(&mut errors);
+        config.validate()?;
         if config.joined()?.is_none() && config.cluster.join.is_some() {
-            errors.push(
-                "cluster.join: this node was not added to the cluster yet; `quorate server --join` does it"
-                    .to_owned(),
-            );
+            let message = "this node has not been added to the cluster yet; run `quorate server --join`";
+            return Err(ConfigError::new("cluster.join", message).into());
         }
-        let tls = config.tls().map_err(|error| errors.push(format!("tls.certs: {error}"))).ok().flatten();
-        let max_connections = fit_to_open_files(config.limits.max_connections_len);
-        let max_connections = max_connections.map_err(|error| errors.push(error)).unwrap_or_default();
-        if !errors.is_empty() {
-            return Err(StartError::Config(ConfigError { errors }));
-        }
+        let tls = config.load_tls()?;
+        let max_connections = fit_to_open_files(config.limits.max_connections).map_err(ConfigError::other)?;
         if tls.is_none() && config.listen.insecure {
             tracing::warn!(
                 "connections are not encrypted, and anyone who reaches this node can change the cluster (listen.insecure)"
@@ -134,10 +125,7 @@ impl Server {
             source,
         })?;
         let app = App::new(node.clone(), &config);
-        #[cfg(feature = "otlp")]
-        let export = crate::otlp::Export::start(&app, &config);
-        #[cfg(not(feature = "otlp"))]
-        let export = None;
+        tokio::spawn(crate::telemetry::export_proposal_traces(node.traces()));
         let (stopping, connections) = (app.stopping.clone(), TaskTracker::new());
         let deliveries = (webhooks::run(app.clone()), stopping.clone());
         tokio::spawn(boxed(async move {
@@ -160,16 +148,7 @@ impl Server {
         stop_with_the_node(&node, &stopping);
         tracing::info!(node = config.node.id, api = %api_address, peer = %peer_address, "server started");
         let patience = config.timeouts.shutdown;
-        Ok(RunningServer {
-            node,
-            api_address,
-            peer_address,
-            stopping,
-            connections,
-            acceptor,
-            patience,
-            export,
-        })
+        Ok(RunningServer { node, api_address, peer_address, stopping, connections, acceptor, patience })
     }
 }
 
@@ -217,16 +196,9 @@ impl RunningServer {
             );
         }
         self.node.stop_at_once().await;
-        if let Some(export) = self.export.take() {
-            // The export task sends its last spans. The timeout keeps a hanging collector from blocking the shutdown.
-            let _ = tokio::time::timeout(EXPORT_PATIENCE, export).await;
-        }
         tracing::info!("server stopped");
     }
 }
-
-/// How long a stopping server waits for the export of its remaining trace spans.
-const EXPORT_PATIENCE: std::time::Duration = std::time::Duration::from_secs(1);
 
 impl Drop for RunningServer {
     fn drop(&mut self) {
@@ -260,7 +232,7 @@ async fn start_node(
         .listen_on(listener)
         .peers(members)
         .api_address(told)
-        .config(config.replication.clone());
+        .config(config.node_config());
     let builder = match config.joined_cluster() {
         Some(cluster) => builder.joins(cluster),
         None => builder,

@@ -39,7 +39,7 @@ pub(crate) async fn watch(app: App, call: Call) -> Result<Response, Failure> {
     let interrupt = Interrupt::register(&app, &call)?;
     let reader = Reader::new(&app, filter, interrupt.guard(app.place(from)).await??);
     let (sender, parts) = mpsc::channel(MAX_PARTS_LEN);
-    let (exchange, patience) = (Some(call.connection.begin()), app.timeouts.answer);
+    let (exchange, patience) = (Some(call.connection.begin()), app.timeouts.response);
     let (caller, held) = (call.caller.clone(), call.connection.hold());
     // The spawned task cannot leak: when the connection closes, the task's next send fails and it returns.
     tokio::spawn(boxed(async move {

@@ -131,7 +131,7 @@ async fn a_follower_that_returns_after_an_absence_costs_no_leader() {
 async fn a_rolling_restart_with_leases_always_finds_a_successor() {
     // A transfer must end within one election timeout, so a long timeout keeps a busy host from failing it.
     let settings =
-        "[reads]\nby = \"lease\"\n\n[timeouts]\nelection = \"3s\"\n\n[limits]\nsegment_bytes = \"4MiB\"\n";
+        "[reads]\nmode = \"lease\"\n\n[timeouts]\nelection = \"3s\"\n\n[limits]\nsegment_bytes = \"4MiB\"\n";
     let mut cluster =
         Cluster::start_with(Options { settings, ..Options::default() }).expect("three servers start");
     let writers = Writers::start(&cluster);

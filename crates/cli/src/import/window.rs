@@ -81,8 +81,8 @@ mod tests {
     fn rows_answered_out_of_order_are_told_in_order() {
         let mut window = Window::new();
         (0..4).for_each(|_| window.admit(1));
-        assert_eq!(window.answer(3, Some('c')), []);
-        assert_eq!(window.answer(2, None), []);
+        assert!(window.answer(3, Some('c')).is_empty());
+        assert!(window.answer(2, None).is_empty());
         assert_eq!(window.answer(1, Some('a')), ['a', 'c']);
         assert_eq!(window.answer(4, Some('d')), ['d']);
     }

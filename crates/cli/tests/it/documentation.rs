@@ -140,8 +140,7 @@ fn the_page_shows_what_the_program_says() {
     assert!(examples.len() > 20, "the page lost its examples");
     run(examples, dir.path(), &dev.endpoints);
     let settings = dir.path().join("quorate.toml").to_string_lossy().into_owned();
-    quorate(&["config", "dump", "--config", &settings])
-        .check(0, &["out:this node in cluster.members", "out:./node-1"]);
+    quorate(&["config", "dump", "--config", &settings]).check(0, &["out:cluster.members", "out:./node-1"]);
 }
 
 /// The examples in docs/recipes.md must give the output that the document shows, without a cluster.

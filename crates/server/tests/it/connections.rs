@@ -48,7 +48,7 @@ async fn open_connections(cluster: &Cluster) -> u64 {
 /// Regression test: if a client did not read its answers, the server kept them in memory forever (Q12).
 #[tokio::test]
 async fn a_client_that_does_not_read_its_answers_is_cut_off() {
-    let cluster = Cluster::one_with(|config| config.timeouts.answer = Duration::from_secs(3)).await;
+    let cluster = Cluster::one_with(|config| config.timeouts.response = Duration::from_secs(3)).await;
     let socket = tokio::net::TcpSocket::new_v4().unwrap();
     socket.set_recv_buffer_size(4_096).unwrap();
     let mut stream = socket.connect(cluster.address()).await.unwrap();
@@ -85,7 +85,7 @@ async fn an_idle_connection_of_http2_ends() {
 /// headers are too large.
 #[tokio::test]
 async fn many_requests_and_huge_heads_on_one_connection_of_http2_are_bounded() {
-    let cluster = Cluster::one_with(|config| config.limits.max_streams_len = 4).await;
+    let cluster = Cluster::one_with(|config| config.limits.max_streams = 4).await;
     let stream = TokioIo::new(TcpStream::connect(cluster.address()).await.unwrap());
     let (sender, connection) =
         hyper::client::conn::http2::handshake::<_, _, Full<Bytes>>(TokioExecutor::new(), stream)
@@ -112,7 +112,7 @@ async fn many_requests_and_huge_heads_on_one_connection_of_http2_are_bounded() {
 
 #[tokio::test]
 async fn one_connection_too_many_is_told_so() {
-    let cluster = Cluster::one_with(|config| config.limits.max_connections_len = 1).await;
+    let cluster = Cluster::one_with(|config| config.limits.max_connections = 1).await;
     let mut first = TcpStream::connect(cluster.address()).await.unwrap();
     // An idle connection would make room, so keep this one busy.
     first.write_all(b"GET /v1/watch HTTP/1.1\r\nhost: localhost\r\n\r\n").await.unwrap();

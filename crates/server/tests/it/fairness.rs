@@ -15,7 +15,7 @@ const HOUR: Duration = Duration::from_secs(3_600);
 #[tokio::test]
 async fn silent_connections_lock_nobody_out() {
     let cluster = Cluster::one_with(|config| {
-        (config.limits.max_connections_len, config.timeouts.header) = (8, HOUR);
+        (config.limits.max_connections, config.timeouts.header) = (8, HOUR);
     })
     .await;
     let mut silent = Vec::new();
@@ -28,7 +28,7 @@ async fn silent_connections_lock_nobody_out() {
 #[tokio::test]
 async fn busy_strangers_displace_only_each_other() {
     let secure = Secure::start(|config| {
-        (config.limits.max_connections_len, config.timeouts.header) = (8, HOUR);
+        (config.limits.max_connections, config.timeouts.header) = (8, HOUR);
     })
     .await;
     let ann = secure.connect(Some("ann")).await;
@@ -45,7 +45,7 @@ async fn busy_strangers_displace_only_each_other() {
 
 #[tokio::test]
 async fn a_principal_with_all_connections_makes_room_for_another() {
-    let secure = Secure::start(|config| config.limits.max_connections_len = 8).await;
+    let secure = Secure::start(|config| config.limits.max_connections = 8).await;
     let mut watches = Vec::new();
     for _ in 0..8 {
         let mut watch = secure.connect(Some("ann")).await.get("/v1/watch");

@@ -58,7 +58,7 @@ impl Secure {
             std::fs::create_dir(&client).unwrap();
             std::fs::copy(node.join("ca.crt"), client.join("ca.crt")).unwrap();
             tls = Some(ClientTls::open(&client).unwrap());
-            config.certs = Some(node);
+            config.tls.certs = Some(node);
             change(config);
         })
         .await;

@@ -133,7 +133,7 @@ async fn an_election_does_not_end_a_watch() {
 
 #[tokio::test]
 async fn a_stalled_reader_gets_nothing_new_after_its_revocation() {
-    let secure = Secure::start(|config| config.timeouts.answer = HOUR).await;
+    let secure = Secure::start(|config| config.timeouts.response = HOUR).await;
     let (ann, bob) = (secure.connect(Some("ann")).await, secure.connect(Some("bob")).await);
     let mut stalled =
         vec![("watch", ann.get("/v1/watch")), ("gRPC Watch", ann.call("/quorate.v1.Quorate/Watch", &[]))];
@@ -163,7 +163,7 @@ async fn a_stalled_reader_gets_nothing_new_after_its_revocation() {
 /// Lines for one instance wait for each other, and advance only as the client reads their responses.
 #[tokio::test]
 async fn a_stalled_batch_applies_no_queued_line_after_its_revocation() {
-    let secure = Secure::start(|config| config.timeouts.answer = HOUR).await;
+    let secure = Secure::start(|config| config.timeouts.response = HOUR).await;
     let (ann, bob) = (secure.connect(Some("ann")).await, secure.connect(Some("bob")).await);
     assert_eq!(bob.post(INSTANCES, r#"{"id":"a"}"#).status().await, 201);
     let mut witness = ann.get("/v1/watch?id=none");
@@ -184,7 +184,7 @@ async fn a_stalled_batch_applies_no_queued_line_after_its_revocation() {
 #[tokio::test]
 async fn stalled_readers_do_not_delay_a_shutdown() {
     let secure =
-        Secure::start(|config| (config.timeouts.answer, config.timeouts.shutdown) = (HOUR, HOUR)).await;
+        Secure::start(|config| (config.timeouts.response, config.timeouts.shutdown) = (HOUR, HOUR)).await;
     let connect = async || secure.connect(Some("ann")).await;
     let mut stalled =
         vec![connect().await.get("/v1/watch"), connect().await.call("/quorate.v1.Quorate/Watch", &[])];

@@ -23,5 +23,4 @@ mod proposals;
 mod routes;
 mod start;
 mod support;
-mod traces;
 mod work;

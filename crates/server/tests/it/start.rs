@@ -92,8 +92,8 @@ async fn where_others_reach_a_node_may_be_said_apart_from_where_it_listens() {
         (&json!("node.example:80"), &json!(format!("node.example:{port}")))
     );
     for (told, words) in [
-        ("0.0.0.0:7481", "other machines cannot connect to"),
-        ("[::]:7481", "other machines cannot connect to"),
+        ("0.0.0.0:7481", "other hosts cannot connect to"),
+        ("[::]:7481", "other hosts cannot connect to"),
         ("node.example", "host:port"),
         (":7481", "host:port"),
         ("node.example:high", "host:port"),

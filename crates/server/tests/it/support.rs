@@ -48,9 +48,9 @@ pub(crate) fn settings(directory: &Path) -> ServerConfig {
     config.node.data_dir = directory.to_owned();
     config.listen.api = "127.0.0.1:0".to_owned();
     config.listen.peer = "127.0.0.1:0".to_owned();
-    config.replication.segment_bytes = 4 << 20;
-    config.replication.proposal_timeout = Duration::from_secs(60);
-    config.replication.read_timeout = Duration::from_secs(30);
+    config.limits.segment_bytes = 4 << 20;
+    config.timeouts.proposal = Duration::from_secs(60);
+    config.timeouts.read = Duration::from_secs(30);
     config
 }
 
@@ -65,8 +65,8 @@ impl Cluster {
         let directory = tempfile::tempdir().unwrap();
         let mut config = settings(&directory.path().join("1"));
         // In a cluster of one node, a short election timeout speeds up the start and cannot cause leader changes.
-        config.replication.election_timeout = Duration::from_millis(50);
-        config.replication.heartbeat = Duration::from_millis(10);
+        config.timeouts.election = Duration::from_millis(50);
+        config.timeouts.heartbeat = Duration::from_millis(10);
         change(&mut config);
         let server = Server::start(config).await.unwrap();
         server.node().ready().await.unwrap();

@@ -46,7 +46,7 @@ pub(crate) async fn join(config: &mut ServerConfig) -> Result<Listeners, CliErro
             .hint("give the address that they can use with --advertise-peer HOST:PORT, or listen on one with --listen-peer HOST:PORT")
     })?;
     // The join request uses the node's own certificate as its TLS client certificate.
-    let tls = config.certs.as_deref().map(Tls::open).transpose()?.map(|tls| tls.api_client());
+    let tls = config.tls.certs.as_deref().map(Tls::open).transpose()?.map(|tls| tls.api_client());
     let mut client = ClientConfig::new(vec![Endpoint::parse(&member)?]);
     client.tls = tls;
     let client = Client::new(client)?;

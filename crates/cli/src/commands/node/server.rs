@@ -5,7 +5,9 @@ use std::os::unix::fs::PermissionsExt as _;
 use std::path::{Path, PathBuf};
 
 use quorate_api::meaning::Exit;
-use quorate_server::{ConfigError, Override, RunningServer, Server, ServerConfig, StartError, start_log};
+use quorate_server::{
+    ConfigError, Override, RunningServer, Server, ServerConfig, StartError, init_telemetry,
+};
 use tokio::sync::oneshot;
 
 use crate::commands::node::join::join;
@@ -62,7 +64,6 @@ const DEFAULT_FILE: &str = "quorate.toml";
 
 pub(crate) async fn run(global: &GlobalArgs, args: &ServerArgs) -> Result<Exit, CliError> {
     let mut config = load(global, args)?;
-    start_log(&config.log_level, config.log_format);
     warn_if_writable(&config.node.data_dir);
     let mut signals = Signals::new()?;
     let (stop_all, mut all_stop) = oneshot::channel();
@@ -73,7 +74,9 @@ pub(crate) async fn run(global: &GlobalArgs, args: &ServerArgs) -> Result<Exit, 
         joined = join(&mut config) => joined?,
         () = signals.stop() => return Ok(Exit::Ok),
     };
-    let scheme = if config.certs.is_some() { "https" } else { "http" };
+    // After joining, because exported spans carry the node id.
+    let _telemetry = init_telemetry(&config).map_err(|error| CliError::usage(error.to_string()))?;
+    let scheme = if config.tls.certs.is_some() { "https" } else { "http" };
     let running = Server::start_on(config, listeners).await.map_err(|error| start_failure(&error))?;
     if !args.attached {
         let (api, peer) = (running.api_address(), running.peer_address());
@@ -131,7 +134,7 @@ pub(crate) fn environment() -> impl Iterator<Item = (String, String)> {
 /// The failure for invalid settings.
 #[expect(clippy::needless_pass_by_value, reason = "for `map_err`")]
 pub(crate) fn invalid(error: ConfigError) -> CliError {
-    CliError::usage(error.errors.join("\n")).hint(
+    CliError::usage(error.to_string()).hint(
         "docs/cli.md lists the sources of settings: the file, variables such as QUORATE_NODE__ID, and flags",
     )
 }

@@ -1,0 +1,112 @@
+//! Server settings. [`ServerConfig`] mirrors `quorate.toml`: one field per section.
+//!
+//! - `sections`: the settings, with their documentation and defaults
+//! - `value`: how sizes, durations, lists and secrets are written
+//! - `load`: merges the file, environment variables and flags
+//! - `validate`: range checks, and rules that span several settings
+//! - `reference`: lists the settings, for `quorate config dump` and `docs/settings.md`
+//! - `identity`: the node's id, certificates and advertised addresses
+//!
+//! To add a setting, add a documented field and its default in `sections`. Everything else is
+//! derived from that.
+
+mod error;
+mod identity;
+mod load;
+mod reference;
+mod sections;
+mod validate;
+mod value;
+
+use std::collections::BTreeMap;
+
+use quorate::ClusterId;
+use schemars::JsonSchema;
+use serde::{Deserialize, Serialize};
+
+pub use self::error::{ConfigError, InvalidSetting};
+pub(crate) use self::identity::host_and_port;
+pub use self::load::{Origin, Override};
+pub use self::reference::EffectiveSetting;
+pub use self::sections::{
+    AccessSettings, AdvertiseSettings, ClusterSettings, LimitSettings, ListenSettings, LogFormat,
+    LogSettings, MemberSettings, NodeSettings, ReadMode, ReadSettings, TimeoutSettings, TlsSettings,
+    TraceSettings, WebhookSettings,
+};
+pub(crate) use self::validate::parse_log_filter;
+
+/// The settings of a server. The default is a single-node cluster on loopback addresses.
+///
+/// Use [`ServerConfig::load`] to read settings as `quorate server` does, or change the defaults:
+///
+/// ```
+/// let mut config = quorate_server::ServerConfig::default();
+/// config.listen.api = "127.0.0.1:8080".to_owned();
+/// config.validate()?;
+/// # Ok::<(), quorate_server::ConfigError>(())
+/// ```
+///
+/// Serializing a `ServerConfig` masks its secrets.
+#[derive(Clone, Debug, Default, Serialize, Deserialize, JsonSchema)]
+#[serde(default, deny_unknown_fields)]
+pub struct ServerConfig {
+    /// This node's id and data directory.
+    pub node: NodeSettings,
+    /// How the node bootstraps or joins a cluster.
+    pub cluster: ClusterSettings,
+    /// The addresses the node listens on.
+    pub listen: ListenSettings,
+    /// The addresses others use to reach the node.
+    pub advertise: AdvertiseSettings,
+    /// Encryption.
+    pub tls: TlsSettings,
+    /// Access control.
+    pub access: AccessSettings,
+    /// Resource limits.
+    pub limits: LimitSettings,
+    /// Timeouts.
+    pub timeouts: TimeoutSettings,
+    /// Linearizable reads.
+    pub reads: ReadSettings,
+    /// Webhook delivery.
+    pub webhooks: WebhookSettings,
+    /// Logging.
+    pub log: LogSettings,
+    /// Trace export.
+    pub traces: TraceSettings,
+    /// The node id and cluster id, if the node joined an existing cluster.
+    #[serde(skip)]
+    joined: Option<(u64, ClusterId)>,
+    /// The source of each setting that is not at its default, by key.
+    #[serde(skip)]
+    origins: BTreeMap<String, Origin>,
+}
+
+impl ServerConfig {
+    /// Returns the settings of the underlying [`quorate::Node`].
+    pub fn node_config(&self) -> quorate::Config {
+        let ServerConfig { node, limits, timeouts, reads, .. } = self;
+        let mut config = quorate::Config::default();
+        config.priority = node.priority;
+        config.max_command_bytes = limits.max_command_bytes;
+        config.max_inbox_len = limits.max_inbox_len;
+        config.max_inbox_bytes = limits.max_inbox_bytes;
+        config.max_pending_bytes = limits.max_pending_bytes;
+        config.max_uncommitted_bytes = limits.max_uncommitted_bytes;
+        config.max_window_bytes = limits.max_window_bytes;
+        config.segment_bytes = limits.segment_bytes;
+        config.min_snapshot_log_bytes = limits.min_snapshot_log_bytes;
+        config.snapshot_send_bytes_per_second = limits.snapshot_send_bytes_per_second;
+        config.max_clock_skew = limits.max_clock_skew;
+        config.election_timeout = timeouts.election;
+        config.heartbeat = timeouts.heartbeat;
+        config.proposal_timeout = timeouts.proposal;
+        config.read_timeout = timeouts.read;
+        config.max_clock_drift_percent = reads.max_clock_drift_percent;
+        config.reads = match reads.mode {
+            ReadMode::ReadIndex => quorate::Reads::Round,
+            ReadMode::Lease => quorate::Reads::Lease,
+        };
+        config
+    }
+}

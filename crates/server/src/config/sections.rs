@@ -1,0 +1,355 @@
+//! The sections of `quorate.toml`.
+//!
+//! Users read the doc comments of these fields in `docs/settings.md` and in `GET /v1/config`, so
+//! they refer to other settings by key.
+
+use std::path::PathBuf;
+use std::time::Duration;
+
+use schemars::JsonSchema;
+use serde::{Deserialize, Serialize};
+
+use super::value::{self, List, Optional, Size, Time};
+
+/// The `[node]` section.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize, JsonSchema)]
+#[serde(default, deny_unknown_fields)]
+#[non_exhaustive]
+pub struct NodeSettings {
+    /// The id of this node, starting at 1. With `tls.certs`, it defaults to the id in the node's
+    /// certificate.
+    pub id: u64,
+    /// The directory that holds the log and snapshots.
+    pub data_dir: PathBuf,
+    /// Leadership priority, from 0 to 100. A node with priority 0 leads only if no other node can.
+    pub priority: u8,
+}
+
+impl Default for NodeSettings {
+    fn default() -> Self {
+        Self { id: 1, data_dir: "./quorate-data".into(), priority: quorate::Config::default().priority }
+    }
+}
+
+/// The `[cluster]` section.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize, JsonSchema)]
+#[serde(default, deny_unknown_fields)]
+#[non_exhaustive]
+pub struct ClusterSettings {
+    /// Keeps nodes of different clusters from bootstrapping together. Must be the same on all
+    /// initial members. The default is `quorate`.
+    #[serde(serialize_with = "value::mask")]
+    pub token: String,
+    /// The initial members, including this node. Must be the same on all of them. Each is a table
+    /// with `id`, `peer` and optionally `api`, or in a string `ID=PEER[/API]`. If empty, the node
+    /// forms a cluster of one.
+    #[serde(with = "List")]
+    pub members: Vec<MemberSettings>,
+    /// The client address of any member of an existing cluster to join.
+    #[serde(with = "Optional")]
+    pub join: Option<String>,
+}
+
+impl Default for ClusterSettings {
+    fn default() -> Self {
+        Self { token: "quorate".to_owned(), members: Vec::new(), join: None }
+    }
+}
+
+/// One entry of `cluster.members`.
+#[derive(Clone, PartialEq, Eq, Debug, Deserialize)]
+#[serde(deny_unknown_fields, expecting = "a table with `id`, `peer` and optionally `api`")]
+pub struct MemberSettings {
+    /// The node id, starting at 1.
+    pub id: u64,
+    /// The `host:port` that other nodes connect to.
+    pub peer: String,
+    /// The `host:port` that clients connect to.
+    pub api: Option<String>,
+}
+
+/// The `[listen]` section.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize, JsonSchema)]
+#[serde(default, deny_unknown_fields)]
+#[non_exhaustive]
+pub struct ListenSettings {
+    /// The `host:port` to listen on for clients. Port 0 picks a free port. If `cluster.members` has
+    /// a client address for this node, that is the default.
+    pub api: String,
+    /// The `host:port` to listen on for other nodes. If `cluster.members` lists this node, its peer
+    /// address is the default.
+    pub peer: String,
+    /// Additional names to accept in the `Host` header, such as that of a load balancer. IP
+    /// addresses and `localhost` are always accepted.
+    #[serde(with = "List")]
+    pub hosts: Vec<String>,
+    /// Allows listening on non-loopback addresses without TLS.
+    pub insecure: bool,
+}
+
+impl Default for ListenSettings {
+    fn default() -> Self {
+        Self {
+            api: "127.0.0.1:7480".to_owned(),
+            peer: "127.0.0.1:7481".to_owned(),
+            hosts: Vec::new(),
+            insecure: false,
+        }
+    }
+}
+
+/// The `[advertise]` section. It is needed in a container, or when listening on `0.0.0.0`, unless
+/// `cluster.members` has the addresses.
+#[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize, JsonSchema)]
+#[serde(default, deny_unknown_fields)]
+#[non_exhaustive]
+pub struct AdvertiseSettings {
+    /// The `host:port` that clients connect to, if it differs from `listen.api`. Port 0 stands for
+    /// the listen port.
+    #[serde(with = "Optional")]
+    pub api: Option<String>,
+    /// The `host:port` that other nodes connect to, if it differs from `listen.peer`. Port 0 stands
+    /// for the listen port.
+    #[serde(with = "Optional")]
+    pub peer: Option<String>,
+}
+
+/// The `[tls]` section.
+#[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize, JsonSchema)]
+#[serde(default, deny_unknown_fields)]
+#[non_exhaustive]
+pub struct TlsSettings {
+    /// A directory with `ca.crt`, `tls.crt` and `tls.key`, as created by `quorate cert`. Enables
+    /// TLS for clients and peers.
+    #[serde(with = "Optional")]
+    pub certs: Option<PathBuf>,
+}
+
+/// The `[access]` section.
+#[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize, JsonSchema)]
+#[serde(default, deny_unknown_fields)]
+#[non_exhaustive]
+pub struct AccessSettings {
+    /// Names of client certificates that always have the operator role. Requires `tls.certs`.
+    #[serde(with = "List")]
+    pub operators: Vec<String>,
+}
+
+/// The `[limits]` section. Sizes are in bytes.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize, JsonSchema)]
+#[serde(default, deny_unknown_fields)]
+#[non_exhaustive]
+pub struct LimitSettings {
+    /// Maximum number of client connections. Lowered automatically to fit the open file limit.
+    pub max_connections: usize,
+    /// Maximum number of concurrent requests on one HTTP/2 connection.
+    pub max_streams: u32,
+    /// Maximum size of a request body. Larger requests get status 413.
+    #[serde(with = "Size")]
+    pub max_body_bytes: usize,
+    /// Memory for requests in progress and responses that clients have not read yet. When it is used
+    /// up, requests get status 429.
+    #[serde(with = "Size")]
+    pub max_http_bytes: usize,
+    /// Maximum number of requests in progress. One client can use at most half.
+    pub max_requests: usize,
+    /// Maximum number of long-running requests, such as watches, batches and blocking takes. One
+    /// client can use at most half.
+    pub max_waiting_requests: usize,
+    /// Maximum size of a command in the log. Must be the same on all nodes.
+    #[serde(with = "Size")]
+    pub max_command_bytes: usize,
+    /// Maximum number of inputs queued for the node's event loop.
+    pub max_inbox_len: usize,
+    /// Maximum total size of the commands queued for the node's event loop.
+    #[serde(with = "Size")]
+    pub max_inbox_bytes: usize,
+    /// Maximum total size of the commands on this node that are waiting for a response.
+    #[serde(with = "Size")]
+    pub max_pending_bytes: usize,
+    /// Maximum total size of a leader's uncommitted entries.
+    #[serde(with = "Size")]
+    pub max_uncommitted_bytes: usize,
+    /// Memory for recent log entries. Older entries are read from disk.
+    #[serde(with = "Size")]
+    pub max_window_bytes: usize,
+    /// Size of one log segment file.
+    #[serde(with = "Size")]
+    pub segment_bytes: u64,
+    /// A snapshot is taken when the log has grown by this much, or by the size of the last snapshot
+    /// if that is larger.
+    #[serde(with = "Size")]
+    pub min_snapshot_log_bytes: u64,
+    /// Rate limit for sending snapshots to other nodes.
+    #[serde(with = "Size")]
+    pub snapshot_send_bytes_per_second: u64,
+    /// How far the timestamp of an entry may be from the clocks of a quorum.
+    #[serde(with = "Time")]
+    pub max_clock_skew: Duration,
+}
+
+impl Default for LimitSettings {
+    fn default() -> Self {
+        let node = quorate::Config::default();
+        Self {
+            max_connections: 4_096,
+            max_streams: 256,
+            max_body_bytes: 2 << 20,
+            max_http_bytes: 256 << 20,
+            max_requests: 32_768,
+            max_waiting_requests: 16_384,
+            max_command_bytes: node.max_command_bytes,
+            max_inbox_len: node.max_inbox_len,
+            max_inbox_bytes: node.max_inbox_bytes,
+            max_pending_bytes: node.max_pending_bytes,
+            max_uncommitted_bytes: node.max_uncommitted_bytes,
+            max_window_bytes: node.max_window_bytes,
+            segment_bytes: node.segment_bytes,
+            min_snapshot_log_bytes: node.min_snapshot_log_bytes,
+            snapshot_send_bytes_per_second: node.snapshot_send_bytes_per_second,
+            max_clock_skew: node.max_clock_skew,
+        }
+    }
+}
+
+/// The `[timeouts]` section.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize, JsonSchema)]
+#[serde(default, deny_unknown_fields)]
+#[non_exhaustive]
+pub struct TimeoutSettings {
+    /// How long a follower waits without hearing from a leader before it starts an election. The
+    /// actual wait is randomized, up to twice this value.
+    #[serde(with = "Time")]
+    pub election: Duration,
+    /// Interval between a leader's heartbeats. At most a third of `timeouts.election`.
+    #[serde(with = "Time")]
+    pub heartbeat: Duration,
+    /// How long a proposal waits for its result. After a timeout, it may still be applied.
+    #[serde(with = "Time")]
+    pub proposal: Duration,
+    /// How long a linearizable read waits for confirmation from a quorum.
+    #[serde(with = "Time")]
+    pub read: Duration,
+    /// How long a client has to send request headers, and how long a connection may stay idle.
+    #[serde(with = "Time")]
+    pub header: Duration,
+    /// How long a client has to send a request body.
+    #[serde(with = "Time")]
+    pub body: Duration,
+    /// How long a client has to read each MiB of a response.
+    #[serde(with = "Time")]
+    pub response: Duration,
+    /// How long shutdown waits for requests in progress.
+    #[serde(with = "Time")]
+    pub shutdown: Duration,
+}
+
+impl Default for TimeoutSettings {
+    fn default() -> Self {
+        let node = quorate::Config::default();
+        Self {
+            election: node.election_timeout,
+            heartbeat: node.heartbeat,
+            proposal: node.proposal_timeout,
+            read: node.read_timeout,
+            header: Duration::from_secs(30),
+            body: Duration::from_secs(30),
+            response: Duration::from_secs(30),
+            shutdown: Duration::from_secs(10),
+        }
+    }
+}
+
+/// The `[reads]` section.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize, JsonSchema)]
+#[serde(default, deny_unknown_fields)]
+#[non_exhaustive]
+pub struct ReadSettings {
+    /// How the leader confirms a linearizable read: `read_index` asks a quorum, and `lease` saves
+    /// that round trip by relying on bounded clock drift.
+    #[serde(deserialize_with = "value::variant")]
+    pub mode: ReadMode,
+    /// With leases, how much faster one node's clock may run than another's, from 1 to 100 percent.
+    pub max_clock_drift_percent: u64,
+}
+
+impl Default for ReadSettings {
+    fn default() -> Self {
+        let max_clock_drift_percent = quorate::Config::default().max_clock_drift_percent;
+        Self { mode: ReadMode::ReadIndex, max_clock_drift_percent }
+    }
+}
+
+/// The value of `reads.mode`.
+#[derive(Copy, Clone, PartialEq, Eq, Debug, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "snake_case")]
+#[non_exhaustive]
+pub enum ReadMode {
+    /// Confirm leadership with a quorum for each batch of reads.
+    ReadIndex,
+    /// Serve reads locally while the leader holds a lease.
+    Lease,
+}
+
+/// The `[webhooks]` section.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize, JsonSchema)]
+#[serde(default, deny_unknown_fields)]
+#[non_exhaustive]
+pub struct WebhookSettings {
+    /// The HMAC key for signing webhook requests. Must be the same on all nodes. If unset, requests
+    /// are not signed.
+    #[serde(serialize_with = "value::mask_if_set", deserialize_with = "Optional::deserialize")]
+    #[schemars(with = "Optional")]
+    pub secret: Option<String>,
+    /// A PEM file with the CA certificates to trust for HTTPS webhooks.
+    pub roots: PathBuf,
+}
+
+impl Default for WebhookSettings {
+    fn default() -> Self {
+        Self { secret: None, roots: "/etc/ssl/certs/ca-certificates.crt".into() }
+    }
+}
+
+/// The `[log]` section. It takes effect through [`init_telemetry`](crate::init_telemetry).
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize, JsonSchema)]
+#[serde(default, deny_unknown_fields)]
+#[non_exhaustive]
+pub struct LogSettings {
+    /// One of `off`, `error`, `warn`, `info`, `debug` and `trace`, or a filter such as
+    /// `quorate=debug,info`.
+    pub level: String,
+    /// Either `text`, or `json` for one JSON object per line.
+    #[serde(deserialize_with = "value::variant")]
+    pub format: LogFormat,
+}
+
+impl Default for LogSettings {
+    fn default() -> Self {
+        Self { level: "info".to_owned(), format: LogFormat::Text }
+    }
+}
+
+/// The value of `log.format`.
+#[derive(Copy, Clone, PartialEq, Eq, Debug, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "snake_case")]
+pub enum LogFormat {
+    /// Human-readable lines.
+    Text,
+    /// One JSON object per line.
+    Json,
+}
+
+/// The `[traces]` section. It takes effect through [`init_telemetry`](crate::init_telemetry).
+#[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize, JsonSchema)]
+#[serde(default, deny_unknown_fields)]
+#[non_exhaustive]
+pub struct TraceSettings {
+    /// The base URL of an OTLP/HTTP receiver, such as `http://127.0.0.1:4318`. Overrides
+    /// `OTEL_EXPORTER_OTLP_ENDPOINT`.
+    #[serde(with = "Optional")]
+    pub endpoint: Option<String>,
+    /// Traces one in this many API requests that have no `traceparent` header. With 0, none are
+    /// traced unless `OTEL_TRACES_SAMPLER` is set.
+    pub sample_one_in: u64,
+}

@@ -1,0 +1,175 @@
+//! Checks that types cannot express. They also cover settings that were built in code.
+
+use std::net::ToSocketAddrs;
+
+use quorate_api::access::check_principal;
+use reqwest::Url;
+use tracing_subscriber::filter::Targets;
+
+use super::identity::host_and_port;
+use super::reference::closest;
+use super::{ConfigError, InvalidSetting, ServerConfig};
+
+#[derive(Default)]
+struct Errors(Vec<InvalidSetting>);
+
+impl Errors {
+    fn require(&mut self, holds: bool, key: &str, message: impl ToString) {
+        self.check(key, if holds { Ok(()) } else { Err(message) });
+    }
+
+    fn check<T>(&mut self, key: &str, result: Result<T, impl ToString>) {
+        self.0.extend(result.err().map(|message| InvalidSetting::new(key, message)));
+    }
+}
+
+impl ServerConfig {
+    /// Checks that every value is in range and that the settings are consistent with each other.
+    ///
+    /// # Errors
+    /// Returns every problem found.
+    pub fn validate(&self) -> Result<(), ConfigError> {
+        let mut errors = Errors::default();
+        errors.require(self.node.id != 0, "node.id", ZERO_ID);
+        for (key, is_empty) in [
+            ("node.data_dir", self.node.data_dir.as_os_str().is_empty()),
+            ("cluster.token", self.cluster.token.is_empty()),
+            ("webhooks.roots", self.webhooks.roots.as_os_str().is_empty()),
+        ] {
+            errors.require(!is_empty, key, "must not be empty");
+        }
+        self.validate_members(&mut errors);
+        self.validate_addresses(&mut errors);
+        self.validate_access(&mut errors);
+        self.validate_limits(&mut errors);
+        errors.check("log.level", parse_log_filter(&self.log.level));
+        if let Some(endpoint) = &self.traces.endpoint {
+            let is_http = Url::parse(endpoint).is_ok_and(|url| matches!(url.scheme(), "http" | "https"));
+            let message = format!("invalid URL `{endpoint}`; expected http://HOST:PORT or https://HOST:PORT");
+            errors.require(is_http, "traces.endpoint", message);
+        }
+        ConfigError::unless_empty(errors.0)
+    }
+
+    fn validate_members(&self, errors: &mut Errors) {
+        const KEY: &str = "cluster.members";
+        let members = &self.cluster.members;
+        if members.is_empty() {
+            return;
+        }
+        errors.require(
+            self.cluster.join.is_none(),
+            "cluster.join",
+            "a joining node learns the members from the cluster; remove cluster.members",
+        );
+        for (position, member) in members.iter().enumerate() {
+            let (id, peer, earlier) = (member.id, &member.peer, &members[..position]);
+            errors.require(id != 0, KEY, ZERO_ID);
+            errors.require(earlier.iter().all(|m| m.id != id), KEY, format!("node {id} is listed twice"));
+            errors.require(
+                earlier.iter().all(|m| m.peer != *peer),
+                KEY,
+                format!("{peer} is the peer address of two members"),
+            );
+        }
+        let ids = members.iter().map(|member| member.id.to_string()).collect::<Vec<_>>().join(", ");
+        let id = self.node.id;
+        errors.require(
+            self.own_member().is_some(),
+            "node.id",
+            format!(
+                "this node ({id}) is not among cluster.members ({ids}); correct node.id or add the member"
+            ),
+        );
+    }
+
+    fn validate_addresses(&self, errors: &mut Errors) {
+        let member = self.own_member();
+        for (key, address, is_listed) in [
+            ("advertise.api", &self.advertise.api, member.is_some_and(|member| member.api.is_some())),
+            ("advertise.peer", &self.advertise.peer, member.is_some()),
+        ] {
+            let Some(address) = address else { continue };
+            errors.require(
+                !is_listed,
+                key,
+                "cluster.members already has this node's address; set only one of the two",
+            );
+            errors.check(key, host_and_port(address));
+        }
+        errors.check("listen.api", self.check_listen_address(&self.listen.api));
+        errors.check("listen.peer", self.check_listen_address(&self.listen.peer));
+    }
+
+    fn check_listen_address(&self, address: &str) -> Result<(), String> {
+        let mut resolved = address
+            .to_socket_addrs()
+            .map_err(|error| format!("cannot listen on {address:?} ({error}); expected host:port"))?;
+        if self.tls.certs.is_some() || self.listen.insecure || resolved.all(|a| a.ip().is_loopback()) {
+            return Ok(());
+        }
+        Err(format!(
+            "other hosts can reach {address}, but TLS is off. Create certificates with `quorate cert` and pass \
+             them with --certs DIR (tls.certs). On a trusted network, you can use --insecure (listen.insecure) instead"
+        ))
+    }
+
+    fn validate_access(&self, errors: &mut Errors) {
+        errors.require(
+            self.access.operators.is_empty() || self.tls.certs.is_some(),
+            "access.operators",
+            "requires tls.certs; without TLS, anyone can change the cluster",
+        );
+        for name in &self.access.operators {
+            errors.check("access.operators", check_principal(name));
+        }
+    }
+
+    fn validate_limits(&self, errors: &mut Errors) {
+        let limits = &self.limits;
+        for (key, is_zero) in [
+            ("limits.max_connections", limits.max_connections == 0),
+            ("limits.max_streams", limits.max_streams == 0),
+            ("limits.max_requests", limits.max_requests == 0),
+            ("limits.max_waiting_requests", limits.max_waiting_requests == 0),
+        ] {
+            errors.require(!is_zero, key, "must be at least 1");
+        }
+        // One connection gets about a third of `max_http_bytes`, and the largest body must fit in that.
+        errors.require(
+            limits.max_http_bytes / 4 >= limits.max_body_bytes,
+            "limits.max_http_bytes",
+            "must be at least four times limits.max_body_bytes",
+        );
+        if let Err(error) = self.node_config().validate() {
+            // The library names its own fields. Use the keys of the file where they differ.
+            let names = ["election", "proposal", "read"];
+            let message = names.iter().fold(error.to_string(), |message, name| {
+                message.replace(&format!("{name}_timeout"), &format!("timeouts.{name}"))
+            });
+            errors.0.push(InvalidSetting::other(message));
+        }
+    }
+}
+
+const ZERO_ID: &str = "0 is not a valid node id; ids start at 1";
+
+/// Parses a comma-separated list of `LEVEL` or `TARGET=LEVEL`.
+///
+/// `Targets` would also accept a bare target, but that is more likely a misspelled level.
+pub(crate) fn parse_log_filter(filter: &str) -> Result<Targets, String> {
+    const LEVELS: [&str; 6] = ["off", "error", "warn", "info", "debug", "trace"];
+    let directives: Vec<&str> = filter.split(',').map(str::trim).collect();
+    for directive in &directives {
+        let level = directive.rsplit('=').next().unwrap_or_default().to_ascii_lowercase();
+        if !LEVELS.contains(&level.as_str()) {
+            let hint = closest(&level, LEVELS).map(|similar| format!("; did you mean `{similar}`?"));
+            return Err(format!(
+                "invalid level `{level}`; expected {}, or a filter such as quorate=debug,info{}",
+                LEVELS.join(", "),
+                hint.unwrap_or_default()
+            ));
+        }
+    }
+    directives.join(",").parse().map_err(|error| format!("invalid filter `{filter}`: {error}"))
+}

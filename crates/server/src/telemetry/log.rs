@@ -1,0 +1,89 @@
+//! Log output on stderr, with a filter that operators can change at run time.
+
+use std::io::{self, IsTerminal};
+use std::sync::OnceLock;
+
+use quorate_api::log::LogLevelSet;
+use quorate_api::text::{plain, plain_json};
+use tracing_subscriber::filter::Targets;
+use tracing_subscriber::{Layer, Registry, fmt, reload};
+
+use crate::config::{ConfigError, LogFormat, LogSettings, parse_log_filter};
+
+type FilterHandle = reload::Handle<Targets, Registry>;
+
+/// Set by [`init_telemetry`](super::init_telemetry).
+pub(super) static FILTER: OnceLock<FilterHandle> = OnceLock::new();
+
+pub(super) fn layer(
+    settings: &LogSettings,
+) -> Result<(impl Layer<Registry> + use<>, FilterHandle), ConfigError> {
+    let filter = parse_log_filter(&settings.level).map_err(|error| ConfigError::new("log.level", error))?;
+    let (filter, handle) = reload::Layer::new(filter);
+    let format = settings.format;
+    let no_color = std::env::var_os("NO_COLOR").is_some_and(|value| !value.is_empty());
+    let color = format == LogFormat::Text && io::stderr().is_terminal() && !no_color;
+    let layer = fmt::layer().with_ansi(color).with_writer(move || EscapingStderr { format, color });
+    let layer = match format {
+        LogFormat::Text => layer.compact().boxed(),
+        LogFormat::Json => layer.json().with_current_span(false).boxed(),
+    };
+    Ok((layer.with_filter(filter), handle))
+}
+
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum SetLogLevelError {
+    #[error("{0}")]
+    Invalid(String),
+    #[error("the application that embeds this server configures its own logging")]
+    NotInstalled,
+}
+
+/// Replaces the log filter until the process exits. Returns the new and the previous filter.
+pub(crate) fn set_log_level(level: &str) -> Result<LogLevelSet, SetLogLevelError> {
+    let filter = parse_log_filter(level).map_err(SetLogLevelError::Invalid)?;
+    let handle = FILTER.get().ok_or(SetLogLevelError::NotInstalled)?;
+    let before = handle.with_current(Targets::to_string).map_err(|_| SetLogLevelError::NotInstalled)?;
+    // Log first: the new filter may suppress this line.
+    tracing::error!(target: "audit", level, before, "log level changed");
+    handle.reload(filter).map_err(|_| SetLogLevelError::NotInstalled)?;
+    Ok(LogLevelSet { level: level.to_owned(), before })
+}
+
+/// Escapes control characters, so that user input cannot forge log lines or drive the terminal.
+struct EscapingStderr {
+    format: LogFormat,
+    color: bool,
+}
+
+impl io::Write for EscapingStderr {
+    /// `tracing` writes each line in a single call.
+    fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
+        let text = String::from_utf8_lossy(bytes);
+        let line = if self.format == LogFormat::Json {
+            plain_json(text.into_owned())
+        } else {
+            let (line, end) = text.strip_suffix('\n').map_or((&*text, ""), |line| (line, "\n"));
+            (if self.color { escape_except_colors(line) } else { plain(line).into_owned() }) + end
+        };
+        io::stderr().lock().write_all(line.as_bytes())?;
+        Ok(bytes.len())
+    }
+
+    fn flush(&mut self) -> io::Result<()> {
+        io::stderr().flush()
+    }
+}
+
+fn escape_except_colors(line: &str) -> String {
+    let mut parts = line.split("\x1b[");
+    let mut escaped = plain(parts.next().unwrap_or_default()).into_owned();
+    for part in parts {
+        let is_color = part
+            .split_once('m')
+            .is_some_and(|(code, _)| code.bytes().all(|byte| byte.is_ascii_digit() || byte == b';'));
+        escaped.push_str(if is_color { "\x1b[" } else { "\\u{1b}[" });
+        escaped.push_str(&plain(part));
+    }
+    escaped
+}

@@ -1,0 +1,144 @@
+//! The metrics of one server, including those of its node. `docs/metrics.md` lists them.
+
+use std::fmt;
+use std::sync::Arc;
+use std::time::Duration;
+
+use axum::http::Method;
+use prometheus_client::encoding::{EncodeLabelSet, text};
+use prometheus_client::metrics::counter::Counter;
+use prometheus_client::metrics::family::Family;
+use prometheus_client::metrics::gauge::Gauge;
+use prometheus_client::metrics::histogram::Histogram;
+use prometheus_client::registry::{Metric, Registry, Unit};
+use quorate::Node;
+
+use super::export::SPANS_DROPPED;
+use crate::webhook_health::WebhookMetrics;
+
+/// The media type of [`Telemetry::page`].
+pub(crate) const OPENMETRICS: &str = "application/openmetrics-text; version=1.0.0; charset=utf-8";
+
+/// Upper bounds of the latency buckets, in seconds.
+const DURATION_BUCKETS: [f64; 15] =
+    [0.0001, 0.00025, 0.0005, 0.001, 0.0025, 0.005, 0.01, 0.025, 0.05, 0.1, 0.25, 0.5, 1.0, 2.5, 10.0];
+
+/// Label values are `&'static str`, so clients cannot create an unbounded number of series.
+pub(crate) struct Telemetry {
+    registry: Registry,
+    requests: Family<RequestLabels, Counter>,
+    durations: Family<RouteLabels, Histogram, fn() -> Histogram>,
+    outcomes: Family<OutcomeLabels, Counter>,
+    pub(crate) webhooks: Arc<WebhookMetrics>,
+    pub(crate) instances: Gauge,
+    pub(crate) state_bytes: Gauge,
+    pub(crate) connections: Gauge,
+    pub(crate) connections_refused: Counter,
+    pub(crate) connections_evicted: Counter,
+}
+
+#[derive(Clone, PartialEq, Eq, Hash, Debug, EncodeLabelSet)]
+struct RequestLabels {
+    method: &'static str,
+    route: &'static str,
+    status: u16,
+}
+
+#[derive(Clone, PartialEq, Eq, Hash, Debug, EncodeLabelSet)]
+struct RouteLabels {
+    method: &'static str,
+    route: &'static str,
+}
+
+#[derive(Clone, PartialEq, Eq, Hash, Debug, EncodeLabelSet)]
+struct OutcomeLabels {
+    outcome: &'static str,
+}
+
+impl Telemetry {
+    pub(crate) fn new<S: quorate::StateMachine>(node: &Node<S>) -> Telemetry {
+        let mut root = Registry::default();
+        node.register_metrics(&mut root);
+        let webhooks = Arc::<WebhookMetrics>::default();
+        root.register_collector(Box::new(Arc::clone(&webhooks)));
+
+        let registry = root.sub_registry_with_prefix("quorate");
+        let durations: Family<RouteLabels, Histogram, fn() -> Histogram> =
+            Family::new_with_constructor(|| Histogram::new(DURATION_BUCKETS));
+        registry.register_with_unit(
+            "http_request_duration",
+            "Time from request headers to response headers, by method and route",
+            Unit::Seconds,
+            durations.clone(),
+        );
+        let state_bytes = Gauge::default();
+        registry.register_with_unit(
+            "state",
+            "Memory used by instances and definitions; new ones are rejected above 16 GiB",
+            Unit::Bytes,
+            state_bytes.clone(),
+        );
+        registry.register("spans_dropped", "Sampled spans that could not be exported", SPANS_DROPPED.clone());
+        Telemetry {
+            requests: register(registry, "http_requests", "Completed requests, by method, route and status"),
+            outcomes: register(
+                registry,
+                "outcomes",
+                "Proposals and creations received by this node, by outcome",
+            ),
+            instances: register(registry, "instances", "Instances of all machines"),
+            connections: register(registry, "http_connections", "Open client connections"),
+            connections_refused: register(
+                registry,
+                "http_connections_refused",
+                "Client connections refused at the connection limit",
+            ),
+            connections_evicted: register(
+                registry,
+                "http_connections_evicted",
+                "Client connections closed to admit a new one",
+            ),
+            durations,
+            state_bytes,
+            webhooks,
+            registry: root,
+        }
+    }
+
+    /// Counts a completed request. `route` is the route's pattern, not the request's path.
+    pub(crate) fn count_request(
+        &self,
+        method: &Method,
+        route: &'static str,
+        status: u16,
+        duration: Duration,
+    ) {
+        let method = method_label(method);
+        tracing::debug!(method, route, status, duration_us = duration.as_micros(), "request");
+        self.durations.get_or_create(&RouteLabels { method, route }).observe(duration.as_secs_f64());
+        self.requests.get_or_create(&RequestLabels { method, route, status }).inc();
+    }
+
+    /// Counts the outcome of a proposal or a creation.
+    pub(crate) fn count_outcome(&self, outcome: &'static str) {
+        self.outcomes.get_or_create(&OutcomeLabels { outcome }).inc();
+    }
+
+    /// Encodes all metrics in the OpenMetrics text format.
+    pub(crate) fn page(&self) -> Result<String, fmt::Error> {
+        let mut page = String::new();
+        text::encode(&mut page, &self.registry)?;
+        Ok(page)
+    }
+}
+
+fn register<M: Metric + Clone + Default>(registry: &mut Registry, name: &str, help: &str) -> M {
+    let metric = M::default();
+    registry.register(name, help, metric.clone());
+    metric
+}
+
+pub(super) fn method_label(method: &Method) -> &'static str {
+    let known = ["GET", "HEAD", "POST", "PUT", "DELETE"];
+    known.into_iter().find(|known| *known == method.as_str()).unwrap_or("other")
+}

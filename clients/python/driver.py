@@ -1,4 +1,4 @@
-"""Runs the calls of the common tests (e2e/tests/it/clients.rs): one JSON object a line, and one answer a line."""
+"""Runs the calls of the common tests (e2e/tests/it/clients/conformance.rs): one JSON object a line, and one answer a line."""
 
 import json
 import sys

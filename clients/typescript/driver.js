@@ -1,4 +1,4 @@
-// Lets e2e/tests/it/clients.rs control the TypeScript client. Reads one JSON call per line from stdin, and writes one JSON answer per line to stdout.
+// Lets e2e/tests/it/clients/conformance.rs control the TypeScript client. Reads one JSON call per line from stdin, and writes one JSON answer per line to stdout.
 import { createInterface } from "node:readline";
 import { Client, QuorateError } from "./quorate.js";
 

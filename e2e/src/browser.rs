@@ -11,7 +11,7 @@ use base64::prelude::{BASE64_STANDARD, Engine as _};
 use serde_json::{Value, json};
 
 use crate::BOUND;
-use crate::fault::signal;
+use crate::fault::process::signal;
 
 /// A browser with one page.
 pub struct Browser {

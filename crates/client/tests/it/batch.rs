@@ -1,4 +1,4 @@
-//! Batches and pipelines, against a scripted server. `e2e/tests/it/retries.rs` has the scenarios that all three clients share.
+//! Batches and pipelines, against a scripted server. `e2e/tests/it/clients/retries.rs` has the scenarios that all three clients share.
 
 use quorate_api::batch::{BatchAnswer, Mutation};
 use quorate_api::problem::WasApplied;

@@ -14,12 +14,12 @@ use quorate_api::take::Take;
 use quorate_client::{
     ClientConfig, ClientError, DefinitionFormat, Endpoint, ListQuery, RequestId, Watch, WriteOptions,
 };
-use quorate_e2e::fault::signal;
+use quorate_e2e::fault::process::signal;
 use quorate_e2e::{Cluster, http_ok};
 use serde::Serialize;
 use serde_json::{Value, json};
 
-use crate::load::connect_patiently;
+use crate::workload::load::connect_patiently;
 
 const JOB: &str = r#"
 format = 1

@@ -5,12 +5,12 @@ use std::time::{Duration, Instant};
 
 use quorate_api::instance::CreateInstance;
 use quorate_client::{ClientError, RetryPolicy, WriteOptions};
-use quorate_e2e::disk::SmallDisk;
-use quorate_e2e::fault::pause;
+use quorate_e2e::fault::disk::SmallDisk;
+use quorate_e2e::fault::process::pause;
 use quorate_e2e::{BOUND, Cluster, Options, http_get};
 
-use crate::faults::{SOME, loaded, verify};
-use crate::load::connect_with;
+use crate::faults::single_node::{SOME, loaded, verify};
+use crate::workload::load::connect_with;
 
 /// Small log files, so that a node creates new ones often.
 const SETTINGS: &str = "[limits]\nmax_command_bytes = \"64KiB\"\nsegment_bytes = \"256KiB\"\n";

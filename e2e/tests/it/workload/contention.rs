@@ -14,9 +14,9 @@ use quorate_api::proposal::{Expect, Propose};
 use quorate_client::{Client, ListQuery, RequestId, RetryPolicy, WriteOptions, random_id};
 use quorate_sim::check::linearizable::history::{Answer, Call};
 
-use crate::history::{EVENTS, Process, Recorder, standing, told_of_creation, told_of_proposal};
-use crate::load::{connect, connect_with, pause, with_key};
-use crate::random::Random;
+use crate::workload::history::{EVENTS, Process, Recorder, standing, told_of_creation, told_of_proposal};
+use crate::workload::load::{connect, connect_with, pause, with_key};
+use crate::workload::random::Random;
 
 /// How many instances the clients share. The number is small, so that clients often change the same instance.
 const SLOTS: usize = 3;

@@ -5,8 +5,8 @@ use std::time::{Duration, Instant};
 
 use quorate_e2e::Cluster;
 
-use crate::load::Load;
-use crate::random::setting;
+use crate::workload::load::Load;
+use crate::workload::random::setting;
 
 /// The number of clients; each has its own instance.
 const CLIENTS: usize = 16;

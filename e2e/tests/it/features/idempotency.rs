@@ -8,10 +8,10 @@ use quorate_api::outcome::Outcome;
 use quorate_api::problem::{ProblemCode, WasApplied};
 use quorate_api::proposal::Propose;
 use quorate_client::{Client, ClientError, DefinitionFormat, RequestId, WriteOptions};
-use quorate_e2e::clock::Clocks;
+use quorate_e2e::fault::clock::Clocks;
 use quorate_e2e::{Cluster, Options};
 
-use crate::load::connect_patiently;
+use crate::workload::load::connect_patiently;
 
 fn keyed(key: String, age: Duration) -> WriteOptions {
     WriteOptions::default().with_request_id(RequestId::Key(key)).with_age(age)

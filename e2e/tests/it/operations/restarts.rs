@@ -10,9 +10,9 @@ use quorate_api::proposal::Propose;
 use quorate_e2e::{Cluster, Options, http_get};
 use tokio::task::JoinHandle;
 
-use crate::history::EVENTS;
-use crate::load::{connect_patiently, with_key};
-use crate::random::setting;
+use crate::workload::history::EVENTS;
+use crate::workload::load::{connect_patiently, with_key};
+use crate::workload::random::setting;
 
 /// The number of clients.
 const WRITERS: usize = 8;

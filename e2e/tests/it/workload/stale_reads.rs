@@ -12,7 +12,7 @@ use quorate_client::{Client, Endpoint};
 use quorate_e2e::http_get;
 use quorate_sim::check::linearizable::history::Standing;
 
-use crate::history::{Recorder, changes, standing};
+use crate::workload::history::{Recorder, changes, standing};
 
 /// How many of the most recently used instances each reader reads in turn.
 const BUSY: usize = 4;

@@ -13,7 +13,7 @@ use quorate_api::take::{Take, TakeOutcome, Taken};
 use quorate_client::{Client, DefinitionFormat, RequestId, WriteOptions};
 use quorate_e2e::{BOUND, Cluster, data};
 
-use crate::load::connect_patiently;
+use crate::workload::load::connect_patiently;
 
 const JOBS: usize = 40;
 

@@ -9,7 +9,7 @@ use quorate_raft::types::{GroupId, NodeId};
 use quorate_transport::Frame;
 
 use crate::attacker::{Chance, Hostile, processor_ticks, setting, stolen};
-use crate::load::Load;
+use crate::workload::load::Load;
 
 /// The sum of the peak resident memory of the first two nodes, in MiB.
 #[cfg(target_os = "linux")]

@@ -6,14 +6,14 @@
 
 use std::time::{Duration, Instant};
 
-use quorate_e2e::fault::{DiskFault, Tracer, pause, signal};
-use quorate_e2e::net::Net;
-use quorate_e2e::proxy::{Mesh, Rule};
+use quorate_e2e::fault::net::Net;
+use quorate_e2e::fault::process::{DiskFault, Tracer, pause, signal};
+use quorate_e2e::fault::proxy::{Mesh, Rule};
 use quorate_e2e::{Cluster, Network, Options};
 
-use crate::load::Load;
-use crate::net::alone;
-use crate::random::{Random, setting};
+use crate::faults::packet_loss::alone;
+use crate::workload::load::Load;
+use crate::workload::random::{Random, setting};
 
 /// The number of clients; each has its own instance.
 const CLIENTS: usize = 8;
@@ -150,7 +150,9 @@ async fn mixed_faults_lose_nothing_and_repeat_nothing() {
 #[test]
 #[ignore = "needs strace, network namespaces and iproute2"]
 fn mixed_faults_with_lost_packets_lose_nothing_and_repeat_nothing() {
-    alone("mixed::mixed_faults_with_lost_packets_lose_nothing_and_repeat_nothing", || mixed(Network::Net));
+    alone("faults::mixed::mixed_faults_with_lost_packets_lose_nothing_and_repeat_nothing", || {
+        mixed(Network::Net)
+    });
 }
 
 /// Injects faults round by round, each kind at least once, and then checks all acknowledged proposals.

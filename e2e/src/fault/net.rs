@@ -3,7 +3,7 @@
 //!
 //! A test that needs this network starts itself again with `unshare`, in new network, mount and PID namespaces. The
 //! namespaces isolate tests from each other, and disappear with their last process. No kernel module is loaded, so `netem`
-//! may be missing. To delay traffic, use [`crate::proxy`]; to drop only some of the packets, use [`Net::narrow`].
+//! may be missing. To delay traffic, use [`crate::fault::proxy`]; to drop only some of the packets, use [`Net::narrow`].
 
 use std::io::Write;
 use std::os::unix::fs::MetadataExt;

@@ -3,11 +3,11 @@
 
 use std::time::{Duration, Instant};
 
-use quorate_e2e::fault::{DiskFault, Tracer};
+use quorate_e2e::fault::process::{DiskFault, Tracer};
 use quorate_e2e::{BOUND, Cluster, Options, http_get};
 
-use crate::faults::{CLIENTS, SOME, loaded, three, verify};
-use crate::random::setting;
+use crate::faults::single_node::{CLIENTS, SOME, loaded, three, verify};
+use crate::workload::random::setting;
 
 /// Small log files and early snapshots, so that the log is compacted soon.
 const SMALL: &str = "[limits]\nmax_command_bytes = \"64KiB\"\nsegment_bytes = \"256KiB\"\nmin_snapshot_log_bytes = \"64KiB\"\n";

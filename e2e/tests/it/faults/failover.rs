@@ -7,7 +7,7 @@ use std::time::{Duration, Instant};
 
 use quorate_e2e::{BOUND, Cluster, Network, Options, http_get};
 
-use crate::load::Load;
+use crate::workload::load::Load;
 
 const FIRST_ELECTION: &str = "[limits]\nsegment_bytes = \"4MiB\"\n[timeouts]\nelection = \"2s\"\n";
 const NO_ELECTION: &str =

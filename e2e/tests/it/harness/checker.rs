@@ -3,8 +3,8 @@
 use quorate_e2e::Cluster;
 use quorate_sim::check::linearizable::history::{Answer, Call, Operation, Phase, Standing};
 
-use crate::history::Record;
-use crate::load::Load;
+use crate::workload::history::Record;
+use crate::workload::load::Load;
 
 /// The number of acknowledged proposals to wait for. The test needs many recorded answers: it falsifies one at a time, and the linearizability check
 /// must detect each change.

@@ -5,7 +5,7 @@ use std::net::{TcpListener, TcpStream};
 use std::time::{Duration, Instant};
 
 use quorate_e2e::BOUND;
-use quorate_e2e::proxy::{Mesh, Rule};
+use quorate_e2e::fault::proxy::{Mesh, Rule};
 
 /// Starts the proxies for two nodes, and connects node 0 to node 1 through them. Returns the proxies and both ends of the connection.
 fn connected() -> (Mesh, TcpStream, TcpStream) {

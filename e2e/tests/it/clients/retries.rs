@@ -9,7 +9,7 @@ use std::time::Duration;
 use quorate_e2e::BOUND;
 use serde_json::{Value, json};
 
-use crate::clients::Driver;
+use crate::clients::conformance::Driver;
 
 struct Scenario {
     name: &'static str,

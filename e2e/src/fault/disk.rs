@@ -57,7 +57,7 @@ impl SmallDisk {
     }
 
     /// Simulates a power failure: no more data reaches the device, and unsynced data is lost. First pause the processes that
-    /// use the file system ([`crate::fault::pause`]). Otherwise a concurrent fsync could report success for lost data, which
+    /// use the file system ([`crate::fault::process::pause`]). Otherwise a concurrent fsync could report success for lost data, which
     /// no process would see in a real power failure.
     ///
     /// # Errors

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use quorate_e2e::{Cluster, Options};
 
-use crate::load::Load;
+use crate::workload::load::Load;
 
 /// The number of clients; each has its own instance.
 const CLIENTS: usize = 8;

@@ -1,7 +1,7 @@
 //! Generates client load during faults, and checks the answers. Each client proposes events to its own instances, and retries with the same
 //! idempotency key until it gets an answer. Afterwards each proposal must be on every node exactly once. Between these proposals, the clients read
-//! and write shared instances ([`crate::shared`]). All calls are recorded and checked for linearizability ([`crate::history`]). Other threads send
-//! stale reads to every node; these reads are checked separately ([`crate::stale`]).
+//! and write shared instances ([`crate::workload::contention`]). All calls are recorded and checked for linearizability ([`crate::workload::history`]). Other threads send
+//! stale reads to every node; these reads are checked separately ([`crate::workload::stale_reads`]).
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
@@ -15,9 +15,11 @@ use quorate_e2e::{BOUND, Cluster};
 use quorate_sim::check::linearizable::history::{Call, Event};
 use tokio::task::JoinHandle;
 
-use crate::history::{EVENTS, Process, Record, Recorder, changes, told_of_creation, told_of_proposal};
-use crate::shared::{Shared, Worker};
-use crate::stale::{self, Glance, Readers};
+use crate::workload::contention::{Shared, Worker};
+use crate::workload::history::{
+    EVENTS, Process, Record, Recorder, changes, told_of_creation, told_of_proposal,
+};
+use crate::workload::stale_reads::{self, Glance, Readers};
 
 /// The number of transitions after which a client creates a new instance. It is low enough that the history of an instance keeps all of them.
 const LIFE_LEN: usize = 600;
@@ -140,7 +142,7 @@ impl Told {
             }
         }
         let first = cluster.members().first().copied().expect("a cluster has members");
-        stale::check(&connect_patiently(&cluster.endpoint(first)), &self.glances).await;
+        stale_reads::check(&connect_patiently(&cluster.endpoint(first)), &self.glances).await;
         let record = self.recorder.record();
         record.check();
         record

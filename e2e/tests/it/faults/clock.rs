@@ -3,12 +3,12 @@
 
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
-use quorate_e2e::clock::Clocks;
+use quorate_e2e::fault::clock::Clocks;
 use quorate_e2e::{Cluster, Options};
 
-use crate::faults::{SOME, loaded, verify};
-use crate::history::{Change, changes_so_far};
-use crate::load::{Load, connect_patiently};
+use crate::faults::single_node::{SOME, loaded, verify};
+use crate::workload::history::{Change, changes_so_far};
+use crate::workload::load::{Load, connect_patiently};
 
 /// The tolerated difference between log timestamps and the system time. It covers the clock skew that nodes accept, and
 /// delays of a slow test machine.

@@ -14,10 +14,10 @@ use quorate_api::proposal::Propose;
 use quorate_client::{Client, random_id};
 use quorate_e2e::{Cluster, Network, Options, http_get};
 
-use crate::history::EVENTS;
-use crate::load::{connect_patiently, with_key};
-use crate::net::alone;
-use crate::random::setting;
+use crate::faults::packet_loss::alone;
+use crate::workload::history::EVENTS;
+use crate::workload::load::{connect_patiently, with_key};
+use crate::workload::random::setting;
 
 const SETTINGS: &str =
     "[limits]\nmax_command_bytes = \"64KiB\"\nsegment_bytes = \"1MiB\"\nmin_snapshot_log_bytes = \"2MiB\"\n";
@@ -34,7 +34,7 @@ const SHORT_MIB: u64 = 8;
 #[ignore = "needs network namespaces and iproute2"]
 fn a_new_node_gets_a_large_state_over_a_narrow_link_once_although_its_leaders_go() {
     alone(
-        "slow_link::a_new_node_gets_a_large_state_over_a_narrow_link_once_although_its_leaders_go",
+        "faults::slow_link::a_new_node_gets_a_large_state_over_a_narrow_link_once_although_its_leaders_go",
         || async {
             let mib = setting("E2E_STATE_MB").unwrap_or(SHORT_MIB);
             joins_behind_a_narrow_link(mib << 20, if mib > SHORT_MIB { 10_000 } else { 5_000 }).await;

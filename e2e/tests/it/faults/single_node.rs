@@ -5,13 +5,13 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
 use quorate_api::instance::Instance;
-use quorate_e2e::fault::{DiskFault, Tracer, pause, signal};
-use quorate_e2e::proxy::Rule;
+use quorate_e2e::fault::process::{DiskFault, Tracer, pause, signal};
+use quorate_e2e::fault::proxy::Rule;
 use quorate_e2e::{BOUND, Cluster, Network, Options, http_answer, http_ask};
 use quorate_sim::check::linearizable::history::{Answer, Call};
 
-use crate::history::standing;
-use crate::load::{Load, connect_patiently};
+use crate::workload::history::standing;
+use crate::workload::load::{Load, connect_patiently};
 
 /// The number of clients; each has its own instance.
 pub(crate) const CLIENTS: usize = 8;

@@ -1,0 +1,5 @@
+//! The Rust, Python and TypeScript clients behave alike.
+
+mod conformance;
+mod retries;
+mod watch;

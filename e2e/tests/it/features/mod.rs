@@ -1,0 +1,4 @@
+//! Guarantees of declared machines that take several processes to test.
+
+mod idempotency;
+mod job_queue;

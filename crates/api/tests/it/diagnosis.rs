@@ -45,7 +45,7 @@ fn each_problem_of_a_status_is_named_and_the_heaviest_comes_first() {
     check(
         &one(json!({"damaged_entries": 4, "state_lost": true})),
         &["damaged 2", "damaged 2"],
-        "lost 4 entries",
+        "4 corrupt log entries",
     );
     check(&one(json!({"behind": true})), &["rejoining 2"], "neither votes nor counts");
     let wiped = || json!({"behind": true, "voter": false, "last": 0});
@@ -65,7 +65,7 @@ fn each_problem_of_a_status_is_named_and_the_heaviest_comes_first() {
     check(
         &one(json!({"fsync_p99_us": 262_144})),
         &["slow_disk 2"],
-        "node 2 is slow: in the last minutes 99%",
+        "node 2 is slow: its p99 fsync latency is 262 ms",
     );
     check(&one(json!({"removed": true})), &["removed 2"], "was removed");
     check(&one(json!({"clock_skew_ms": -5_000})), &["clock_off 2"], "5000 ms behind");

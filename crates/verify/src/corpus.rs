@@ -4,42 +4,42 @@
 use std::fs;
 use std::path::{Path, PathBuf};
 
-use crate::run_config::Recipe;
-use quorate_sim::runner::outcome::Ended;
+use crate::run_config::RunConfig;
+use quorate_sim::runner::outcome::RunOutcome;
 
 /// One file of the corpus: a run that once failed, and the description of its bug.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub struct Page {
+pub struct CorpusEntry {
     /// The path of the corpus file.
     pub path: PathBuf,
     /// The seed and the options that reproduce the run.
-    pub recipe: Recipe,
+    pub config: RunConfig,
     /// A description of the bug that made this run fail, and of the fix. Empty until an engineer writes the description.
     pub story: String,
 }
 
-impl Page {
+impl CorpusEntry {
     /// Parses the text of a corpus file.
     ///
     /// # Errors
     /// When the `run` line is missing, duplicated or invalid, or when the file has an unknown line.
-    pub fn parse(path: &Path, text: &str) -> Result<Page, String> {
+    pub fn parse(path: &Path, text: &str) -> Result<CorpusEntry, String> {
         let wrong = |line: usize, what: &str| Err(format!("{}:{}: {what}", path.display(), line + 1));
-        let (mut recipe, mut story) = (None, None::<String>);
+        let (mut config, mut story) = (None, None::<String>);
         for (number, line) in text.lines().enumerate() {
             let line = line.trim();
             if line.is_empty() || line.starts_with('#') {
                 continue;
             }
-            if let Some(told) = &mut story {
-                told.push_str(if told.is_empty() { "" } else { " " });
-                told.push_str(line);
+            if let Some(record) = &mut story {
+                record.push_str(if record.is_empty() { "" } else { " " });
+                record.push_str(line);
             } else if let Some(options) = line.strip_prefix("run ") {
-                if recipe.is_some() {
+                if config.is_some() {
                     return wrong(number, "a page has one run");
                 }
-                match Recipe::parse(options) {
-                    Ok(read) => recipe = Some(read),
+                match RunConfig::parse(options) {
+                    Ok(read) => config = Some(read),
                     Err(what) => return wrong(number, &what),
                 }
             } else if line == "story:" {
@@ -51,8 +51,8 @@ impl Page {
                 );
             }
         }
-        match recipe {
-            Some(recipe) => Ok(Page { path: path.to_owned(), recipe, story: story.unwrap_or_default() }),
+        match config {
+            Some(config) => Ok(CorpusEntry { path: path.to_owned(), config, story: story.unwrap_or_default() }),
             None => wrong(0, "a page needs a line `run --seed S`"),
         }
     }
@@ -67,22 +67,22 @@ impl Page {
                  words at least): what happened, which part was wrong, what mended it, which test or golden script holds it now. \
                  Begin with `{}`. If the run failed only because of a change that you never committed, delete the file.",
                 self.path.display(),
-                self.recipe.command("replay")
+                self.config.command("replay")
             )
         })
     }
 }
 
 /// Returns the text of a new corpus file, which keeps a failed run as a regression test. The description of the bug is left empty.
-pub fn new_page(recipe: &Recipe, ended: &Ended, commit: &str, date: &str) -> String {
-    let kind = match ended.exit_code() {
+pub fn new_entry(config: &RunConfig, outcome: &RunOutcome, commit: &str, date: &str) -> String {
+    let kind = match outcome.exit_code() {
         10 => "panic",
         11 => "safety",
         _ => "liveness",
     };
-    let rule = ended.rule().lines().next().unwrap_or_default();
-    let mut text = format!("run {recipe}\nbroke {kind}: {rule}\ncommit {commit}\ndate {date}\n");
-    for line in ended.story().lines().take(MAX_WHAT_LINES) {
+    let rule = outcome.rule().lines().next().unwrap_or_default();
+    let mut text = format!("run {config}\nbroke {kind}: {rule}\ncommit {commit}\ndate {date}\n");
+    for line in outcome.describe().lines().take(MAX_WHAT_LINES) {
         text.push_str(&format!("# {line}\n"));
     }
     text.push_str(&format!(
@@ -90,15 +90,15 @@ pub fn new_page(recipe: &Recipe, ended: &Ended, commit: &str, date: &str) -> Str
          # Look:    {}\n\
          # Smaller: {}\n\
          # Then tell here, without the hash: what happened, which part was wrong, what mended it, which test holds it now.\n",
-        recipe.command("replay"),
-        recipe.command("shrink")
+        config.command("replay"),
+        config.command("shrink")
     ));
     text
 }
 
 /// The name of a run's corpus file: the options of the run, joined by hyphens.
-pub fn file_name(recipe: &Recipe) -> String {
-    let word: String = recipe
+pub fn file_name(config: &RunConfig) -> String {
+    let word: String = config
         .to_string()
         .trim_start_matches('-')
         .chars()
@@ -117,7 +117,7 @@ pub fn file_name(recipe: &Recipe) -> String {
 ///
 /// # Errors
 /// When the directory or one of its files cannot be read, or a file is invalid.
-pub fn read(directory: &Path) -> Result<Vec<Page>, String> {
+pub fn read(directory: &Path) -> Result<Vec<CorpusEntry>, String> {
     if !directory.exists() {
         return Ok(Vec::new());
     }
@@ -128,11 +128,11 @@ pub fn read(directory: &Path) -> Result<Vec<Page>, String> {
     }
     paths.retain(|path| path.extension().is_some_and(|extension| extension == "txt"));
     paths.sort();
-    let page = |path: &PathBuf| {
+    let entry = |path: &PathBuf| {
         let text = fs::read_to_string(path).map_err(|error| format!("{}: {error}", path.display()))?;
-        Page::parse(path, &text)
+        CorpusEntry::parse(path, &text)
     };
-    paths.iter().map(page).collect()
+    paths.iter().map(entry).collect()
 }
 
 /// The default directory of the corpus (the saved runs that once failed): `corpus` in this crate's source directory.

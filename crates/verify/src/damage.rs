@@ -8,12 +8,12 @@ use std::collections::BTreeSet;
 use quorate_raft::types::{EntryId, NodeId};
 use quorate_sim::check::Violation;
 use quorate_sim::disk::SimDisk;
-use quorate_sim::disk::corruption::Rot;
-use quorate_sim::node::{Member, Store, WALL_START_MS};
+use quorate_sim::disk::corruption::Corruption;
+use quorate_sim::node::{SimNode, DiskState, WALL_START_MS};
 use quorate_sim::rng::Rng;
-use quorate_sim::runner::profile::{Faults, Limits, Profile, SECOND_US};
+use quorate_sim::runner::profile::{FaultRates, Limits, Profile, SECOND_US};
 use quorate_sim::workload::probes::write_request;
-use quorate_sim::workload::request::{Response, ResponseKind, SCOUTS};
+use quorate_sim::workload::request::{Response, ResponseKind, PROBES};
 use quorate_sim::world::World;
 use quorate_sim::world::event::Event;
 use quorate_sim::world::trace::TraceMode;
@@ -68,13 +68,13 @@ impl Baseline {
                 return Err(trial.violation("an intact cluster commits", 0));
             }
         }
-        let World { scene, members, .. } = &mut trial.world;
+        let World { env, members, .. } = &mut trial.world;
         let last = members[&NodeId::new(1)].status().expect("the node is running").last;
         let entries = (last.index.0 + 1 - ENTRIES..=last.index.0)
             .map(|index| EntryId::new(last.term.0, index))
             .collect();
         for member in members.values_mut() {
-            member.crash(scene, false);
+            member.crash(env, false);
             member.disk().crash_keeping_all();
         }
         Ok(Baseline { disks, entries })
@@ -88,7 +88,7 @@ impl Baseline {
         let is_corrupt = |node: u64, entry: u64| pattern >> (node * ENTRIES + entry) & 1 == 1;
         for (node, disk) in (0..).zip(&disks) {
             for (_, id) in (0..).zip(&self.entries).filter(|(entry, _)| is_corrupt(node, *entry)) {
-                Rot::Bit.strike(disk, *id, &mut rng).expect("every disk holds all four entries");
+                Corruption::Bit.inject(disk, *id, &mut rng).expect("every disk holds all four entries");
             }
         }
         let mut trial = Trial::start(seed, &disks)?;
@@ -96,8 +96,8 @@ impl Baseline {
         if !is_recoverable {
             trial.advance(10 * SECOND_US, |_| false)?;
             let keeps_log =
-                |member: &Member| member.status().map(|status| status.last) == self.entries.last().copied();
-            if trial.world.scene.checks.leaders() > 0 || !trial.world.members.values().all(keeps_log) {
+                |member: &SimNode| member.status().map(|status| status.last) == self.entries.last().copied();
+            if trial.world.env.checks.leaders() > 0 || !trial.world.members.values().all(keeps_log) {
                 return Err(trial.violation("an entry without an intact copy is never skipped", pattern));
             }
             self.restore(&mut trial.world, NodeId::new(1 + rng.below(NODES)))?;
@@ -112,11 +112,11 @@ impl Baseline {
     fn restore(&self, world: &mut World, node: NodeId) -> Result<(), Violation> {
         let intact = &self.disks[usize::try_from(node.get() - 1).expect("there are three nodes")];
         let member = world.members.get_mut(&node).expect("there are three nodes");
-        member.crash(&mut world.scene, false);
+        member.crash(&mut world.env, false);
         for name in intact.names().into_iter().filter(|name| name.starts_with("wal/")) {
-            member.disk().plant(&name, &intact.contents(&name).unwrap_or_default());
+            member.disk().overwrite(&name, &intact.contents(&name).unwrap_or_default());
         }
-        member.start(&mut world.scene)
+        member.start(&mut world.env)
     }
 }
 
@@ -133,14 +133,14 @@ impl Trial {
             nodes: NODES,
             clients: 0,
             limits: Limits::ordinary(),
-            faults: Faults::default(),
+            faults: FaultRates::default(),
             ..Profile::draw(seed)
         };
         let mut world = World::with_profile(seed, profile, TraceMode::Off);
-        world.scene.end_faults();
+        world.env.end_faults();
         for ((node, member), disk) in world.members.iter_mut().zip(disks) {
-            *member = Member::new(*node, disk.clone(), 1000);
-            member.note_damage(Store::Repairing);
+            *member = SimNode::new(*node, disk.clone(), 1000);
+            member.record_damage(DiskState::Repairing);
             // Each pattern runs an hour after the baseline cluster, which has seed 0.
             member.set_wall(WALL_START_MS + seed.min(1) * 3_600_000);
         }
@@ -153,7 +153,7 @@ impl Trial {
         let deadline_us = self.world.now_us() + RECOVERY_TIMEOUT_US;
         let expected: Vec<u64> = (1..=value).collect();
         let has_applied =
-            |member: &Member| member.state().is_some_and(|state| state.list(SCOUTS.0) == expected);
+            |member: &SimNode| member.state().is_some_and(|state| state.list(PROBES.0) == expected);
         let is_done = |trial: &Trial| {
             trial.acknowledged.contains(&value) && trial.world.members.values().all(has_applied)
         };
@@ -161,7 +161,7 @@ impl Trial {
             if !self.acknowledged.contains(&value)
                 && let Some(leader) = self.world.members.values_mut().find(|member| member.leads())
             {
-                leader.on_request(&mut self.world.scene, write_request(value));
+                leader.on_request(&mut self.world.env, write_request(value));
             }
             if self.advance(RETRY_US, is_done)? {
                 return Ok(true);
@@ -173,17 +173,17 @@ impl Trial {
     /// Runs for `duration_us`, or until `is_done` holds after a response. Returns whether `is_done` holds.
     fn advance(&mut self, duration_us: u64, is_done: impl Fn(&Trial) -> bool) -> Result<bool, Violation> {
         let until_us = self.world.now_us() + duration_us;
-        while let Some(event) = self.world.scene.take_before(until_us) {
+        while let Some(event) = self.world.env.take_before(until_us) {
             let is_response = matches!(event, Event::Response(_));
             if let Event::Response(Response { request, kind: ResponseKind::Proposed(Ok(_)) }) = &event {
                 self.acknowledged.insert(request.operation);
             }
-            self.world.happen(event)?;
+            self.world.handle(event)?;
             if is_response && is_done(self) {
                 return Ok(true);
             }
         }
-        self.world.scene.now_us = until_us;
+        self.world.env.now_us = until_us;
         Ok(is_done(self))
     }
 

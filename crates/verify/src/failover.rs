@@ -1,6 +1,6 @@
 //! Measures how long commits stop when the leader's process is killed under load.
 
-use crate::partitions::{MAX_TIMEOUTS, WARM_US, profile};
+use crate::partitions::{MAX_TIMEOUTS, WARMUP_US, profile};
 use quorate_sim::check::Violation;
 use quorate_sim::node::TICK_US;
 use quorate_sim::rng::Rng;
@@ -16,17 +16,17 @@ use quorate_sim::world::trace::TraceMode;
 pub fn measure(seed: u64, nodes: u64) -> Result<u64, Violation> {
     let mut world = World::with_profile(seed, Profile { nodes, ..profile(seed) }, TraceMode::Off);
     world.begin()?;
-    world.advance_for(WARM_US + Rng::stream(seed, "failover").below(SECOND_US))?;
+    world.advance_for(WARMUP_US + Rng::stream(seed, "failover").below(SECOND_US))?;
     let leader = world.leader().and_then(|leader| world.members.get_mut(&leader));
     let leader = leader.ok_or_else(|| Violation::liveness("a cluster elects a leader", String::new()))?;
-    let (known, killed_us) = (leader.last_index().unwrap_or_default(), world.scene.now_us);
-    leader.crash(&mut world.scene, false);
-    let timeout_us = world.scene.profile.limits.election_timeout_ticks * TICK_US;
-    while world.scene.checks.committed() <= known {
-        if world.scene.now_us > killed_us + MAX_TIMEOUTS * timeout_us {
+    let (known, killed_us) = (leader.last_index().unwrap_or_default(), world.env.now_us);
+    leader.crash(&mut world.env, false);
+    let timeout_us = world.env.profile.limits.election_timeout_ticks * TICK_US;
+    while world.env.checks.committed() <= known {
+        if world.env.now_us > killed_us + MAX_TIMEOUTS * timeout_us {
             return Err(Violation::liveness("a dead leader is replaced", world.describe()));
         }
         world.advance()?;
     }
-    Ok((world.scene.now_us - killed_us) * 1000 / timeout_us)
+    Ok((world.env.now_us - killed_us) * 1000 / timeout_us)
 }

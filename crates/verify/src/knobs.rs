@@ -1,7 +1,7 @@
 //! Knobs: the limits and fault rates that a seed chooses, each with a default (plain) value. Shrinking resets the knobs that a failing
 //! run does not need, so the remaining knobs explain the failure.
 
-use quorate_sim::runner::profile::{Faults, Limits, Profile};
+use quorate_sim::runner::profile::{FaultRates, Limits, Profile};
 
 /// A randomly chosen setting of a run that shrinking can reset to its default.
 #[derive(Copy, Clone, Debug)]
@@ -28,14 +28,14 @@ impl Knob {
     }
 
     /// Whether this setting in `profile` differs from its default.
-    pub fn is_turned(self, profile: &Profile) -> bool {
+    pub fn is_changed(self, profile: &Profile) -> bool {
         !(self.same)(profile, &plain(profile))
     }
 }
 
 /// A copy of `profile` with default settings: ordinary limits, a reliable network, accurate clocks, fast disks.
 fn plain(profile: &Profile) -> Profile {
-    let faults = Faults {
+    let faults = FaultRates {
         loss_per_mille: 0,
         repeat_per_mille: 0,
         straggle_per_mille: 0,

@@ -4,9 +4,9 @@ use std::num::NonZero;
 use std::path::PathBuf;
 use std::process::ExitCode;
 
-use quorate_sim::check::linearizable::random::Shape;
+use quorate_sim::check::linearizable::random::HistoryShape;
 use quorate_verify::corpus;
-use quorate_verify::run_config::Recipe;
+use quorate_verify::run_config::RunConfig;
 
 mod commands;
 
@@ -39,7 +39,7 @@ exit codes: 0 all rules held, 2 bad arguments, 10 a panic, 11 a safety rule was 
 /// The options of all commands.
 pub(crate) struct Options {
     /// The seed of the run, and the options that override its random settings.
-    pub(crate) recipe: Recipe,
+    pub(crate) config: RunConfig,
     from: u64,
     seeds: Option<u64>,
     minutes: Option<u64>,
@@ -54,7 +54,7 @@ pub(crate) struct Options {
     corpus: Option<PathBuf>,
     /// Whether the user gave the option `--corpus`.
     corpus_named: bool,
-    shape: Shape,
+    shape: HistoryShape,
 }
 
 fn main() -> ExitCode {
@@ -73,10 +73,10 @@ fn main() -> ExitCode {
     let seed_is_named = rest.contains(&"--seed");
     match *verb {
         "run" | "replay" | "shrink" | "twice" if !seed_is_named => refuse("which run? --seed S"),
-        "run" => commands::run::run(&options.recipe),
-        "replay" => commands::run::replay(&options.recipe, options.all),
-        "shrink" => commands::shrink::smaller(&options.recipe, options.runs),
-        "twice" => commands::run::twice(&options.recipe),
+        "run" => commands::run::run(&options.config),
+        "replay" => commands::run::replay(&options.config, options.all),
+        "shrink" => commands::shrink::smaller(&options.config, options.runs),
+        "twice" => commands::run::twice(&options.config),
         "shapes" => commands::partitions::run(options.from, options.seeds.unwrap_or(500)),
         "many" if options.seeds.is_some() != options.minutes.is_some() => commands::sweep::many(&options),
         "many" => refuse("how many? either --seeds N or --minutes M"),
@@ -98,7 +98,7 @@ fn refuse(what: &str) -> ExitCode {
 
 fn parse(words: &[&str]) -> Result<Options, String> {
     let mut options = Options {
-        recipe: Recipe::default(),
+        config: RunConfig::default(),
         from: 1,
         seeds: None,
         minutes: None,
@@ -109,7 +109,7 @@ fn parse(words: &[&str]) -> Result<Options, String> {
         strict_hits: false,
         corpus: Some(corpus::default_directory()),
         corpus_named: false,
-        shape: Shape { operations: 0, clients: 0, objects: 0, unknown_per_mille: 10, refused_per_mille: 10 },
+        shape: HistoryShape { operations: 0, clients: 0, objects: 0, unknown_per_mille: 10, refused_per_mille: 10 },
     };
     let mut rest = words;
     while let Some((option, after)) = rest.split_first() {
@@ -138,14 +138,14 @@ fn parse(words: &[&str]) -> Result<Options, String> {
                 }
                 continue;
             }
-            _ if options.recipe.take(&mut rest)? => continue,
+            _ if options.config.take(&mut rest)? => continue,
             _ => return Err(format!("{option} is not an option")),
         }
         rest = after;
     }
     // The subcommand `linearizable` reuses the options `--clients` and `--operations` for the size of its histories.
-    options.shape.operations = options.recipe.operations.unwrap_or(0);
-    options.shape.clients = options.recipe.clients.map_or(0, u64::from);
+    options.shape.operations = options.config.operations.unwrap_or(0);
+    options.shape.clients = options.config.clients.map_or(0, u64::from);
     Ok(options)
 }
 

@@ -9,13 +9,13 @@ use quorate_sim::faults::heal::isolate;
 use quorate_sim::faults::keep_links;
 use quorate_sim::node::TICK_US;
 use quorate_sim::rng::Rng;
-use quorate_sim::runner::profile::{Faults, Limits, Profile, SECOND_US};
+use quorate_sim::runner::profile::{FaultRates, Limits, Profile, SECOND_US};
 use quorate_sim::world::World;
 use quorate_sim::world::trace::TraceMode;
 
 /// A kind of partial network partition among five nodes.
 #[derive(Copy, Clone, PartialEq, Eq, Debug)]
-pub enum Shape {
+pub enum Partition {
     /// Only the links to and from one follower work. The leader has lost its quorum, and only that follower can win an election.
     QuorumLoss,
     /// Each node hears its two neighbours in a chain, and the leader is at one end of it.
@@ -28,17 +28,17 @@ pub enum Shape {
 }
 
 /// All kinds of partial partition that are measured.
-pub const SHAPES: [Shape; 4] =
-    [Shape::QuorumLoss, Shape::Chained, Shape::Constrained, Shape::ConstrainedBehind];
+pub const PARTITIONS: [Partition; 4] =
+    [Partition::QuorumLoss, Partition::Chained, Partition::Constrained, Partition::ConstrainedBehind];
 
-impl Shape {
+impl Partition {
     /// The name of the partition shape in the printed table.
     pub fn name(self) -> &'static str {
         match self {
-            Shape::QuorumLoss => "quorum loss",
-            Shape::Chained => "chained",
-            Shape::Constrained => "constrained",
-            Shape::ConstrainedBehind => "constrained, behind",
+            Partition::QuorumLoss => "quorum loss",
+            Partition::Chained => "chained",
+            Partition::Constrained => "constrained",
+            Partition::ConstrainedBehind => "constrained, behind",
         }
     }
 
@@ -51,7 +51,7 @@ impl Shape {
         let mut world = World::with_profile(seed, profile(seed), TraceMode::Off);
         let mut rng = Rng::stream(seed, self.name());
         world.begin()?;
-        world.advance_for(WARM_US + rng.below(SECOND_US))?;
+        world.advance_for(WARMUP_US + rng.below(SECOND_US))?;
         let mut leader = world.leader();
         while leader.is_none() {
             world.advance_for(TICK_US)?;
@@ -59,42 +59,42 @@ impl Shape {
         }
         let leader = leader.expect("it was awaited");
         let mut others: Vec<NodeId> =
-            world.scene.nodes.iter().copied().filter(|node| *node != leader).collect();
+            world.env.nodes.iter().copied().filter(|node| *node != leader).collect();
         for place in 1..others.len() {
             let other = rng.below(place as u64 + 1);
             others.swap(place, usize::try_from(other).expect("there are few nodes"));
         }
         self.cut(&mut world, leader, &others)?;
-        let cut_us = world.scene.now_us;
+        let cut_us = world.env.now_us;
         // Entries from before the partition do not count as progress, and neither does the no-op of a new leader.
         let known = world.members.values().filter_map(|member| member.last_index()).max().unwrap_or_default();
-        let timeout_us = 2 * world.scene.profile.limits.election_timeout_ticks * TICK_US;
-        while world.scene.checks.committed() <= known.next() {
-            if world.scene.now_us > cut_us + MAX_TIMEOUTS * timeout_us {
+        let timeout_us = 2 * world.env.profile.limits.election_timeout_ticks * TICK_US;
+        while world.env.checks.committed() <= known.next() {
+            if world.env.now_us > cut_us + MAX_TIMEOUTS * timeout_us {
                 return Ok(None);
             }
             world.advance()?;
         }
-        Ok(Some((world.scene.now_us - cut_us) * 1000 / timeout_us))
+        Ok(Some((world.env.now_us - cut_us) * 1000 / timeout_us))
     }
 
     fn cut(self, world: &mut World, leader: NodeId, others: &[NodeId]) -> Result<(), Violation> {
         let one = others[0];
-        if self == Shape::ConstrainedBehind {
-            world.scene.network.cut(leader, one);
+        if self == Partition::ConstrainedBehind {
+            world.env.network.cut(leader, one);
             world.advance_for(BEHIND_US)?;
         }
-        let scene = &mut world.scene;
+        let env = &mut world.env;
         match self {
-            Shape::QuorumLoss => keep_links(scene, |from, to| from == one || to == one),
-            Shape::Chained => {
+            Partition::QuorumLoss => keep_links(env, |from, to| from == one || to == one),
+            Partition::Chained => {
                 let chain = [&[leader], others].concat();
                 let place = |node: NodeId| chain.iter().position(|other| *other == node).unwrap_or_default();
-                keep_links(scene, |from, to| place(from).abs_diff(place(to)) == 1);
+                keep_links(env, |from, to| place(from).abs_diff(place(to)) == 1);
             }
-            Shape::Constrained | Shape::ConstrainedBehind => {
-                keep_links(scene, |from, to| from == one || to == one);
-                isolate(scene, leader, true, true);
+            Partition::Constrained | Partition::ConstrainedBehind => {
+                keep_links(env, |from, to| from == one || to == one);
+                isolate(env, leader, true, true);
             }
         }
         Ok(())
@@ -104,7 +104,7 @@ impl Shape {
 /// A profile of five nodes under load, with the standard clock drift and delays, and no other faults.
 pub(crate) fn profile(seed: u64) -> Profile {
     let standard = Profile::standard(seed);
-    let faults = Faults {
+    let faults = FaultRates {
         weights: Vec::new(),
         loss_per_mille: 0,
         repeat_per_mille: 0,
@@ -118,7 +118,7 @@ pub(crate) fn profile(seed: u64) -> Profile {
 }
 
 /// The minimum time for which the cluster serves before the partition, in microseconds.
-pub(crate) const WARM_US: u64 = 2 * SECOND_US;
+pub(crate) const WARMUP_US: u64 = 2 * SECOND_US;
 /// For `ConstrainedBehind`: how long the lagging node gets no messages from the leader before the partition. Less than an election timeout.
 const BEHIND_US: u64 = 100_000;
 /// The time limit of a measurement, as a multiple of the longest election timeout.

@@ -8,11 +8,11 @@ use std::fmt;
 use crate::knobs::{KNOBS, Knob};
 use quorate_sim::runner::profile::Profile;
 use quorate_sim::world::trace::TraceMode;
-use quorate_sim::world::{Drill, World};
+use quorate_sim::world::{SelfTest, World};
 
 /// The seed and the options that reproduce a run.
 #[derive(Clone, PartialEq, Eq, Default, Debug)]
-pub struct Recipe {
+pub struct RunConfig {
     /// The seed. It decides every setting that the other fields do not override.
     pub seed: u64,
     /// Whether to use `Profile::standard` instead of a random profile.
@@ -30,13 +30,13 @@ pub struct Recipe {
     /// If set, only the faults with these numbers are injected.
     pub only: Option<BTreeSet<u64>>,
     /// Makes the run fail on purpose, to test how failures are reported.
-    pub drill: Option<Drill>,
+    pub self_test: Option<SelfTest>,
 }
 
-impl Recipe {
+impl RunConfig {
     /// The run of `seed`, without overrides.
-    pub fn new(seed: u64) -> Recipe {
-        Recipe { seed, ..Recipe::default() }
+    pub fn new(seed: u64) -> RunConfig {
+        RunConfig { seed, ..RunConfig::default() }
     }
 
     /// Consumes one command-line option of a run, such as `--seed`, and its value from the front of `words`. Returns false if the first word is not
@@ -75,7 +75,7 @@ impl Recipe {
                 let numbers = list().map(|number| number.parse().ok());
                 self.only = Some(numbers.collect::<Option<_>>().ok_or_else(wrong)?);
             }
-            _ => self.drill = Some(Drill::named(value).ok_or_else(wrong)?),
+            _ => self.self_test = Some(SelfTest::named(value).ok_or_else(wrong)?),
         }
         let empty = self.nodes.is_none() && *option == "--nodes" || self.clients == Some(0);
         if empty { Err(wrong()) } else { Ok(true) }
@@ -85,16 +85,16 @@ impl Recipe {
     ///
     /// # Errors
     /// When an option is unknown or invalid, or `--seed` is missing.
-    pub fn parse(text: &str) -> Result<Recipe, String> {
+    pub fn parse(text: &str) -> Result<RunConfig, String> {
         let words: Vec<&str> = text.split_whitespace().collect();
-        let mut recipe = Recipe::default();
+        let mut config = RunConfig::default();
         let mut rest = words.as_slice();
         while !rest.is_empty() {
-            if !recipe.take(&mut rest)? {
+            if !config.take(&mut rest)? {
                 return Err(format!("{} is not an option of a run", rest[0]));
             }
         }
-        if words.contains(&"--seed") { Ok(recipe) } else { Err("no seed is named".into()) }
+        if words.contains(&"--seed") { Ok(config) } else { Err("no seed is named".into()) }
     }
 
     /// The settings of the run.
@@ -113,14 +113,14 @@ impl Recipe {
     }
 
     /// The names of the settings (`knobs.rs`) that differ from their defaults.
-    pub fn turned(&self) -> Vec<&'static str> {
+    pub fn changed_knobs(&self) -> Vec<&'static str> {
         let profile = self.profile();
-        KNOBS.into_iter().filter(|knob| knob.is_turned(&profile)).map(|knob| knob.name).collect()
+        KNOBS.into_iter().filter(|knob| knob.is_changed(&profile)).map(|knob| knob.name).collect()
     }
 
     /// Builds the simulation with this seed and these options, ready to run.
     pub fn world(&self, trace: TraceMode) -> World {
-        let world = World::with_profile(self.seed, self.profile(), trace).with_drill(self.drill);
+        let world = World::with_profile(self.seed, self.profile(), trace).with_self_test(self.self_test);
         match &self.only {
             Some(only) => world.with_faults(self.seed, only.clone()),
             None => world,
@@ -133,7 +133,7 @@ impl Recipe {
     }
 }
 
-impl fmt::Display for Recipe {
+impl fmt::Display for RunConfig {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "--seed {}", self.seed)?;
         if self.standard {
@@ -157,8 +157,8 @@ impl fmt::Display for Recipe {
         if let Some(only) = &self.only {
             write!(f, " --only {}", or_none(only.iter().map(u64::to_string).collect::<Vec<_>>().join(",")))?;
         }
-        if let Some(drill) = self.drill {
-            write!(f, " --drill {}", drill.name())?;
+        if let Some(self_test) = self.self_test {
+            write!(f, " --drill {}", self_test.name())?;
         }
         Ok(())
     }

@@ -5,11 +5,11 @@
 use std::collections::BTreeSet;
 use std::fmt;
 
-use crate::run_config::Recipe;
+use crate::run_config::RunConfig;
 
 /// Describes how large a failing run is: its nodes, clients, operations, faults and duration. The counts end at the moment of the failure.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub struct Failure {
+pub struct RunSize {
     /// The number of initial nodes.
     pub nodes: u64,
     /// The number of clients.
@@ -32,24 +32,24 @@ pub struct Failure {
 #[derive(Clone, Debug)]
 pub struct Shrunk {
     /// The smallest run that still fails.
-    pub recipe: Recipe,
+    pub config: RunConfig,
     /// The size of the smallest failing run.
-    pub failure: Failure,
+    pub size: RunSize,
     /// How many runs were tried.
     pub runs: u64,
 }
 
 /// Makes a failing run smaller. `fails` executes a run and returns `Some` if it breaks the same rule. It is called at most `max_runs` times.
 pub fn shrink(
-    recipe: Recipe,
-    failure: Failure,
+    config: RunConfig,
+    size: RunSize,
     max_runs: u64,
-    fails: impl FnMut(&Recipe) -> Option<Failure>,
+    fails: impl FnMut(&RunConfig) -> Option<RunSize>,
 ) -> Shrunk {
-    let mut shrinking = Shrinking { best: Shrunk { recipe, failure, runs: 0 }, max_runs, fails };
+    let mut shrinking = Shrinking { best: Shrunk { config, size, runs: 0 }, max_runs, fails };
     // Repeat all shrinking steps, because one reduction of the run may make further reductions possible.
     for _ in 0..MAX_ROUNDS {
-        let before = shrinking.best.recipe.clone();
+        let before = shrinking.best.config.clone();
         shrinking.cut();
         shrinking.nodes();
         shrinking.clients();
@@ -57,7 +57,7 @@ pub fn shrink(
         shrinking.knobs();
         shrinking.operations();
         shrinking.until();
-        if shrinking.best.recipe == before {
+        if shrinking.best.config == before {
             break;
         }
     }
@@ -70,66 +70,66 @@ struct Shrinking<F> {
     fails: F,
 }
 
-impl<F: FnMut(&Recipe) -> Option<Failure>> Shrinking<F> {
+impl<F: FnMut(&RunConfig) -> Option<RunSize>> Shrinking<F> {
     /// Applies `change` to the smallest failing run so far. If the changed run still fails, keeps it and returns true.
-    fn try_with(&mut self, change: impl FnOnce(&mut Recipe)) -> bool {
-        let mut recipe = self.best.recipe.clone();
-        change(&mut recipe);
-        if recipe == self.best.recipe || self.best.runs >= self.max_runs {
+    fn try_with(&mut self, change: impl FnOnce(&mut RunConfig)) -> bool {
+        let mut config = self.best.config.clone();
+        change(&mut config);
+        if config == self.best.config || self.best.runs >= self.max_runs {
             return false;
         }
         self.best.runs += 1;
-        let Some(failure) = (self.fails)(&recipe) else { return false };
-        self.best.recipe = recipe;
-        self.best.failure = failure;
+        let Some(size) = (self.fails)(&config) else { return false };
+        self.best.config = config;
+        self.best.size = size;
         true
     }
 
     /// Tries to shorten the run: stops injecting faults right after the time at which the rule was broken. Does nothing if fault injection already
     /// ends by then.
     fn cut(&mut self) {
-        let end_us = self.best.failure.at_us + 1;
-        if end_us < self.best.failure.until_us {
-            self.try_with(|recipe| recipe.until_us = Some(end_us));
+        let end_us = self.best.size.at_us + 1;
+        if end_us < self.best.size.until_us {
+            self.try_with(|config| config.until_us = Some(end_us));
         }
     }
 
     fn nodes(&mut self) {
-        for nodes in 1..self.best.failure.nodes {
-            if self.try_with(|recipe| recipe.nodes = Some(nodes)) {
+        for nodes in 1..self.best.size.nodes {
+            if self.try_with(|config| config.nodes = Some(nodes)) {
                 return;
             }
         }
     }
 
     fn clients(&mut self) {
-        for clients in 1..self.best.failure.clients {
-            if self.try_with(|recipe| recipe.clients = Some(clients)) {
+        for clients in 1..self.best.size.clients {
+            if self.try_with(|config| config.clients = Some(clients)) {
                 return;
             }
         }
     }
 
     fn faults(&mut self) {
-        let all = self.best.failure.faults.clone();
+        let all = self.best.size.faults.clone();
         let everything: BTreeSet<u64> = all.iter().copied().collect();
         // Keep only the faults that were injected before the run failed. Then try to remove some of those too.
-        self.try_with(|recipe| recipe.only = Some(everything));
-        fewer(all, |left| self.try_with(|recipe| recipe.only = Some(left.iter().copied().collect())));
+        self.try_with(|config| config.only = Some(everything));
+        minimize(all, |left| self.try_with(|config| config.only = Some(left.iter().copied().collect())));
     }
 
     fn knobs(&mut self) {
-        let turned = self.best.failure.knobs.clone();
-        fewer(turned, |left| self.try_with(|recipe| recipe.knobs = Some(left.iter().copied().collect())));
+        let changed_knobs = self.best.size.knobs.clone();
+        minimize(changed_knobs, |left| self.try_with(|config| config.knobs = Some(left.iter().copied().collect())));
     }
 
     /// Uses bisection to find the smallest number of operations for each client with which the run still fails.
     fn operations(&mut self) {
-        let (mut low, mut high) = (0, self.best.failure.operations);
-        self.try_with(|recipe| recipe.operations = Some(high));
+        let (mut low, mut high) = (0, self.best.size.operations);
+        self.try_with(|config| config.operations = Some(high));
         while low + 1 < high {
             let middle = low + (high - low) / 2;
-            if self.try_with(|recipe| recipe.operations = Some(middle)) {
+            if self.try_with(|config| config.operations = Some(middle)) {
                 high = middle;
             } else {
                 low = middle;
@@ -140,24 +140,24 @@ impl<F: FnMut(&Recipe) -> Option<Failure>> Shrinking<F> {
     /// Uses bisection to find the shortest fault phase with which the run still fails, to a hundredth of a second.
     fn until(&mut self) {
         self.cut();
-        let (mut low, mut high) = (0, self.best.failure.until_us.min(self.best.failure.at_us + 1));
+        let (mut low, mut high) = (0, self.best.size.until_us.min(self.best.size.at_us + 1));
         while low + UNTIL_US_STEP < high {
             let middle = low + (high - low) / 2;
-            if self.try_with(|recipe| recipe.until_us = Some(middle)) {
-                high = middle.min(self.best.failure.at_us + 1);
+            if self.try_with(|config| config.until_us = Some(middle)) {
+                high = middle.min(self.best.size.at_us + 1);
             } else {
                 low = middle;
             }
         }
         self.cut();
         // Drop the faults that come after the new end of the fault phase.
-        let struck: BTreeSet<u64> = self.best.failure.faults.iter().copied().collect();
-        self.try_with(|recipe| recipe.only = Some(struck));
+        let injected: BTreeSet<u64> = self.best.size.faults.iter().copied().collect();
+        self.try_with(|config| config.only = Some(injected));
     }
 }
 
 /// Removes items as long as `fails` stays true, and returns the rest. It tries to remove all items, then halves, quarters, and finally single items.
-pub fn fewer<T: Clone>(mut items: Vec<T>, mut fails: impl FnMut(&[T]) -> bool) -> Vec<T> {
+pub fn minimize<T: Clone>(mut items: Vec<T>, mut fails: impl FnMut(&[T]) -> bool) -> Vec<T> {
     let mut chunk = items.len().max(1);
     loop {
         let mut from = 0;
@@ -179,9 +179,9 @@ pub fn fewer<T: Clone>(mut items: Vec<T>, mut fails: impl FnMut(&[T]) -> bool) -
     }
 }
 
-impl fmt::Display for Failure {
+impl fmt::Display for RunSize {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let Failure { nodes, clients, operations, faults, knobs, at_us, until_us: _, events } = self;
+        let RunSize { nodes, clients, operations, faults, knobs, at_us, until_us: _, events } = self;
         write!(
             f,
             "{nodes} nodes, {clients} clients, {operations} operations of the busiest, {} faults, {} knobs [{}], {events} events, \

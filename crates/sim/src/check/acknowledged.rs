@@ -11,25 +11,25 @@ use super::violation::Violation;
 
 /// For each leader, the acknowledgements that it has received from each follower.
 #[derive(Debug, Default)]
-pub(super) struct Acknowledged(ByNode<ByNode<Heard>>);
+pub(super) struct Acknowledged(ByNode<ByNode<Received>>);
 
 /// The acknowledgements that a leader has received from one follower.
 #[derive(Debug, Default)]
-struct Heard {
+struct Received {
     /// The term in which the leader received the acknowledgements.
     term: Term,
-    now: Answers,
+    now: Acks,
     /// The follower's acknowledgements at the start of the leader's turn at `turn_us`. The leader may build a heartbeat before it processes the
     /// responses of that turn. So the heartbeats of that turn are checked against this field.
-    before: Answers,
+    before: Acks,
     /// The time of the turn in which the leader received the last answer, in microseconds.
     turn_us: u64,
     /// The round of the last heartbeat to the follower, and the entry that this heartbeat must report as acknowledged.
-    named: (u64, EntryId),
+    expected: (u64, EntryId),
 }
 
 #[derive(Copy, Clone, Debug, Default)]
-struct Answers {
+struct Acks {
     /// The last entry that the follower has acknowledged.
     last: EntryId,
     /// Whether the follower has sent a heartbeat response with a non-zero `seal` field in this term. Only then does the simulator check that
@@ -39,39 +39,39 @@ struct Answers {
 
 impl Acknowledged {
     /// Records a follower's response that a leader receives. `log` is the leader's log.
-    pub(super) fn on_answer(
+    pub(super) fn on_response(
         &mut self,
         (leader, now_us): (NodeId, u64),
         (from, term): (NodeId, Term),
         message: &Message,
         log: &[EntryId],
     ) {
-        let is_answer = matches!(message, Message::AppendResponse { .. } | Message::HeartbeatResponse { .. });
-        if !is_answer {
+        let is_response = matches!(message, Message::AppendResponse { .. } | Message::HeartbeatResponse { .. });
+        if !is_response {
             return;
         }
-        let heard = self.0.of(leader).of(from);
-        if term > heard.term {
-            *heard = Heard { term, ..Heard::default() };
+        let received = self.0.of(leader).of(from);
+        if term > received.term {
+            *received = Received { term, ..Received::default() };
         }
-        if heard.turn_us != now_us {
-            (heard.before, heard.turn_us) = (heard.now, now_us);
+        if received.turn_us != now_us {
+            (received.before, received.turn_us) = (received.now, now_us);
         }
         if let Message::AppendResponse { matched } = message
             && *matched > Index(0)
             && let Some(id) = log.get(position(*matched))
-            && term == heard.term
+            && term == received.term
         {
-            heard.now.last = heard.now.last.max(*id);
+            received.now.last = received.now.last.max(*id);
         }
         if let Message::HeartbeatResponse { rollback_id: loss, mac: seal, .. } = message
-            && term == heard.term
+            && term == received.term
         {
-            heard.now.is_sealed |= *seal != 0;
+            received.now.is_sealed |= *seal != 0;
             if *loss != 0 {
                 // The follower reports lost data, so the leader forgets the follower's acknowledgements. Also clear `before`, the acknowledgements as
                 // of the start of this turn, because this turn's heartbeats are checked against them.
-                (heard.now.last, heard.before.last) = (EntryId::ZERO, EntryId::ZERO);
+                (received.now.last, received.before.last) = (EntryId::ZERO, EntryId::ZERO);
             }
         }
     }
@@ -88,12 +88,12 @@ impl Acknowledged {
         (round, held): (u64, EntryId),
         base: Index,
     ) -> Result<(), Violation> {
-        let heard = self.0.of(leader).of(to);
-        let Answers { last, is_sealed } = if heard.turn_us == now_us { heard.before } else { heard.now };
-        let last = last.min(heard.now.last);
-        let is_named = term == heard.term && is_sealed && last.index > base;
-        heard.named = (round, if is_named { last } else { EntryId::ZERO });
-        if !is_named || held >= last {
+        let received = self.0.of(leader).of(to);
+        let Acks { last, is_sealed } = if received.turn_us == now_us { received.before } else { received.now };
+        let last = last.min(received.now.last);
+        let is_expected = term == received.term && is_sealed && last.index > base;
+        received.expected = (round, if is_expected { last } else { EntryId::ZERO });
+        if !is_expected || held >= last {
             return Ok(());
         }
         let what = format!("{leader} names {held} to {to}, which has acknowledged {last} in {term}");
@@ -102,9 +102,9 @@ impl Acknowledged {
 
     /// A heartbeat tells a follower the last entry that this follower has acknowledged. Returns the expected entry for the heartbeat of `round` to
     /// the follower `to`, or `None` if unknown.
-    pub(super) fn named(&self, leader: NodeId, to: NodeId, term: Term, round: u64) -> Option<EntryId> {
-        let heard = self.0.get(&leader)?.get(&to)?;
-        let (newest, id) = heard.named;
-        (heard.term == term && newest == round && id != EntryId::ZERO).then_some(id)
+    pub(super) fn expected(&self, leader: NodeId, to: NodeId, term: Term, round: u64) -> Option<EntryId> {
+        let received = self.0.get(&leader)?.get(&to)?;
+        let (newest, id) = received.expected;
+        (received.term == term && newest == round && id != EntryId::ZERO).then_some(id)
     }
 }

@@ -20,8 +20,8 @@ pub struct Applied {
 impl Applied {
     /// Two simulated processes can run with the same id `node`, each with its own applied index. Switches the tracked applied index of `node` from
     /// one process to the other.
-    pub(super) fn exchange(&mut self, node: NodeId) {
-        self.through.exchange(node);
+    pub(super) fn switch_process(&mut self, node: NodeId) {
+        self.through.switch_process(node);
     }
 
     /// A node starts with an empty state.

@@ -30,8 +30,8 @@ struct Held {
 impl Budgets {
     /// Two simulated processes can run with the same id `node`, but only one is tracked at a time. Swaps the data of the tracked process with the
     /// saved data of the untracked process.
-    pub(super) fn exchange(&mut self, node: NodeId) {
-        self.led.exchange(node);
+    pub(super) fn switch_process(&mut self, node: NodeId) {
+        self.led.switch_process(node);
     }
 
     /// Checks the memory limits of a node after its turn. Returns the names of the limits that are reached.

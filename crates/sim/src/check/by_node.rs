@@ -35,11 +35,11 @@ impl<T> ByNode<T> {
         self.0.get_mut(place(*node))?.take()
     }
 
-    /// Swaps the values stored under the keys `node` and `aside(node)`. When two processes run with the same node id, each has its value under one of
+    /// Swaps the values stored under the keys `node` and `other_process(node)`. When two processes run with the same node id, each has its value under one of
     /// these keys. After the swap, a look-up of `node` finds the value of the other process.
-    pub(super) fn exchange(&mut self, node: NodeId) {
-        let (one, other) = (place(node), place(aside(node)));
-        self.slot(aside(node));
+    pub(super) fn switch_process(&mut self, node: NodeId) {
+        let (one, other) = (place(node), place(other_process(node)));
+        self.slot(other_process(node));
         self.0.swap(one, other);
     }
 
@@ -58,8 +58,8 @@ impl<T> ByNode<T> {
 }
 
 /// Returns a second map key for `node`. When two processes run with the same node id, each process needs its own key in a `ByNode` map.
-pub(super) fn aside(node: NodeId) -> NodeId {
-    NodeId::new(node.get() + ASIDE)
+pub(super) fn other_process(node: NodeId) -> NodeId {
+    NodeId::new(node.get() + OTHER_PROCESS_OFFSET)
 }
 
 fn place(node: NodeId) -> usize {
@@ -67,6 +67,6 @@ fn place(node: NodeId) -> usize {
 }
 
 /// The offset that is added to a node id to get a second map key, for a second process with the same id. No real node id is this high.
-const ASIDE: u64 = 1 << 10;
+const OTHER_PROCESS_OFFSET: u64 = 1 << 10;
 /// An upper bound on the node ids in a `ByNode` map. No simulation reaches it.
 const MAX_NODES: usize = 1 << 16;

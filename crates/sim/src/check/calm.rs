@@ -22,13 +22,13 @@ pub(crate) struct Calm {
 
 impl Calm {
     /// Records that a follower goes down. The check then allows no change of leader until the next request for a leadership transfer.
-    pub(crate) fn on_absence(&mut self, leaders: u64) {
+    pub(crate) fn on_outage(&mut self, leaders: u64) {
         self.max_leaders = leaders;
     }
 
     /// Whether a minority may get a false hint now; if so, records it. Hints in quick succession could add up to a majority.
     pub(crate) fn may_mislead(&mut self, now_us: u64, timeout_us: u64) -> bool {
-        let may = now_us >= WARM_US.max(self.misled_us + timeout_us);
+        let may = now_us >= WARMUP_US.max(self.misled_us + timeout_us);
         if may {
             self.misled_us = now_us;
         }
@@ -41,7 +41,7 @@ impl Calm {
     }
 
     /// Whether a leadership transfer may still be in progress: it was requested less than four election timeouts ago, and no new leader is elected.
-    pub(crate) fn hands_over(&self, now_us: u64, leaders: u64, timeout_us: u64) -> bool {
+    pub(crate) fn is_transferring(&self, now_us: u64, leaders: u64, timeout_us: u64) -> bool {
         leaders < self.max_leaders && now_us < self.asked_us + 4 * timeout_us
     }
 
@@ -57,16 +57,16 @@ impl Calm {
         committed: Index,
         max_pause_us: u64,
     ) -> Result<(), Violation> {
-        if now_us < WARM_US {
+        if now_us < WARMUP_US {
             self.max_leaders = leaders;
         }
-        if committed > self.committed || now_us < WARM_US || max_pause_us == u64::MAX {
+        if committed > self.committed || now_us < WARMUP_US || max_pause_us == u64::MAX {
             (self.committed, self.moved_us) = (committed, now_us);
         }
         // The cluster may be without a leader only during a leadership transfer. A transfer sets `max_leaders` to `leaders + 1`, so equal values mean
         // that no transfer is pending.
         let lost = leaders == self.max_leaders && !leads;
-        if now_us >= WARM_US && (lost || leaders > self.max_leaders) {
+        if now_us >= WARMUP_US && (lost || leaders > self.max_leaders) {
             let what = format!(
                 "{leaders} leaders by {now_us} us, {} are explained; now one leads: {leads}",
                 self.max_leaders
@@ -82,4 +82,4 @@ impl Calm {
 }
 
 /// How long the cluster has for its first election.
-pub(crate) const WARM_US: u64 = 3_000_000;
+pub(crate) const WARMUP_US: u64 = 3_000_000;

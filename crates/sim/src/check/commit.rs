@@ -8,14 +8,14 @@ use quorate_raft::types::{EntryId, Index, NodeId, Term};
 use super::by_node::ByNode;
 use super::log_matching::{Logs, last_index, position};
 use super::members::{Members, is_quorum};
-use super::violation::{Seen, Violation};
+use super::violation::{NodeView, Violation};
 
 /// Every commit of the run.
 #[derive(Debug, Default)]
 pub struct Commits {
     /// The committed entries from index 1 on, each with the term of the node that committed it first.
     committed: Vec<(EntryId, Term)>,
-    seen: ByNode<Seen>,
+    seen: ByNode<NodeView>,
     /// For each node, the last entry of a snapshot whose install failed on a full disk. The node will retry the install.
     refused: ByNode<EntryId>,
 }
@@ -23,9 +23,9 @@ pub struct Commits {
 impl Commits {
     /// Two simulated processes can run with the same id `node`, but only one is tracked at a time. Swaps the data of the tracked process with the
     /// saved data of the untracked process.
-    pub(super) fn exchange(&mut self, node: NodeId) {
-        self.seen.exchange(node);
-        self.refused.exchange(node);
+    pub(super) fn switch_process(&mut self, node: NodeId) {
+        self.seen.switch_process(node);
+        self.refused.switch_process(node);
     }
 
     /// The highest index that any node has committed.
@@ -60,21 +60,21 @@ impl Commits {
     /// Checks that a write truncates no committed entry, and that a leader never truncates its log.
     pub(super) fn on_write(
         &self,
-        seen: Seen,
+        seen: NodeView,
         write: &Write,
         log: &[EntryId],
-        gives_back: bool,
+        is_repair: bool,
     ) -> Result<(), Violation> {
         if let Some(meta) = &write.install {
-            return self.on_install(seen, meta.last, log, gives_back);
+            return self.on_install(seen, meta.last, log, is_repair);
         }
         let Some(first) = write.entries.first().map(|entry| entry.id.index) else {
             return Ok(());
         };
         // A write that failed on a full disk is repeated, perhaps with more entries at its end. That is not a truncation.
-        let stands = |entry: &Entry| log.get(position(entry.id.index)).is_none_or(|id| *id == entry.id);
+        let matches = |entry: &Entry| log.get(position(entry.id.index)).is_none_or(|id| *id == entry.id);
         let reaches_on = write.entries.last().is_some_and(|last| last.id.index >= last_index(log));
-        if first > last_index(log) || reaches_on && write.entries.iter().all(stands) {
+        if first > last_index(log) || reaches_on && write.entries.iter().all(matches) {
             return Ok(());
         }
         let node = seen.node;
@@ -115,17 +115,17 @@ impl Commits {
     /// after the snapshot may be lost.
     fn on_install(
         &self,
-        seen: Seen,
+        seen: NodeView,
         last: EntryId,
         log: &[EntryId],
-        gives_back: bool,
+        is_repair: bool,
     ) -> Result<(), Violation> {
         let node = seen.node;
         if self.refused.get(&node) == Some(&last) {
             return Ok(());
         }
         let before = self.seen.get(&node).map_or(Index(0), |before| before.commit);
-        if last.index <= before && !gives_back {
+        if last.index <= before && !is_repair {
             return Err(Violation::safety(
                 "a newer snapshot wins, an older one is refused",
                 format!("{node} had committed {before} and installs {last}"),
@@ -149,13 +149,13 @@ impl Commits {
     /// must not be counted.
     pub(super) fn on_turn(
         &mut self,
-        seen: Seen,
+        seen: NodeView,
         logs: &Logs,
         members: &Members,
         counts: impl Fn(NodeId) -> bool,
     ) -> Result<(), Violation> {
         let bound = if seen.paused { last_index(logs.written(seen.node)) } else { seen.commit };
-        let seen = Seen { commit: seen.commit.min(bound), ..seen };
+        let seen = NodeView { commit: seen.commit.min(bound), ..seen };
         let before = self.seen.insert(seen.node, seen);
         let commit_before = before.map_or(Index(0), |seen| seen.commit);
         if let Some(before) = before
@@ -202,7 +202,7 @@ impl Commits {
 
     /// Leader completeness: the new leader's log holds all entries committed in earlier terms. By log matching it is enough to check
     /// the last of them.
-    pub(super) fn on_new_leader(&self, seen: Seen, log: &[EntryId]) -> Result<(), Violation> {
+    pub(super) fn on_new_leader(&self, seen: NodeView, log: &[EntryId]) -> Result<(), Violation> {
         let earlier = self.committed.iter().rev().find(|(_, term)| *term < seen.term);
         match earlier {
             Some((id, term)) if log.get(position(id.index)) != Some(id) => Err(Violation::safety(
@@ -216,7 +216,7 @@ impl Commits {
 
 /// Checks that a newly committed entry, and so every earlier entry, is durable on a quorum of the current membership.
 fn check_quorum(
-    seen: Seen,
+    seen: NodeView,
     id: EntryId,
     members: &Members,
     holds: impl Fn(NodeId) -> bool + Copy,

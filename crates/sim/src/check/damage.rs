@@ -35,7 +35,7 @@ impl Damage {
     }
 
     /// Whether a snapshot that ends at `last` replaces the lost snapshot or covers a damaged entry.
-    pub(super) fn is_mended_by(&self, last: EntryId) -> bool {
+    pub(super) fn is_repaired_by(&self, last: EntryId) -> bool {
         let gives_state = self.lost_snapshot.is_some_and(|behind| behind.index <= last.index);
         gives_state || self.lost.keys().next().is_some_and(|first| *first <= last.index)
     }

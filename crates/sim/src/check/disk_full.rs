@@ -7,13 +7,13 @@ use super::violation::Violation;
 
 /// For how long each node has led although its disk is full.
 #[derive(Debug, Default)]
-pub(super) struct FullLeaders(ByNode<(Term, u64)>);
+pub(super) struct DiskFullLeaders(ByNode<(Term, u64)>);
 
-impl FullLeaders {
+impl DiskFullLeaders {
     /// Two simulated processes can run with the same id `node`, but only one is tracked at a time. Swaps the data of the tracked process with the
     /// saved data of the untracked process.
-    pub(super) fn exchange(&mut self, node: NodeId) {
-        self.0.exchange(node);
+    pub(super) fn switch_process(&mut self, node: NodeId) {
+        self.0.switch_process(node);
     }
 
     /// Counts the ticks for which `node` has been leader with a full disk, and fails after more than two election timeouts. `led` is the node's term,

@@ -28,22 +28,22 @@ pub(crate) struct Job {
 pub struct Observed {
     pub(crate) index: Index,
     now_ms: u64,
-    asked: Option<(Command, Reply)>,
+    command: Option<(Command, Reply)>,
     jobs: Vec<Job>,
     /// The job events that the log entry added to the node's event feed. `None` if the node has no event feed yet.
-    events: Option<Vec<Told>>,
+    events: Option<Vec<FeedLine>>,
     /// The start position and all job events of the node's event feed. Recorded only at every `FEED_INTERVAL`-th index.
-    feed: Option<(Place, Vec<Told>)>,
+    feed: Option<(Place, Vec<FeedLine>)>,
 }
 
 /// A job event as read from a node's event feed: its position in the feed, and a short description.
-type Told = (Place, String);
+type FeedLine = (Place, String);
 
 impl Observed {
     pub(crate) fn new(
         index: Index,
         now_ms: u64,
-        asked: Option<(Command, Reply)>,
+        command: Option<(Command, Reply)>,
         registry: &Registry,
     ) -> Observed {
         let job = |id: &str| {
@@ -62,8 +62,8 @@ impl Observed {
         };
         let of_jobs = EventFilter { machine: Some(MACHINE.to_owned()), ..EventFilter::default() };
         let all = |place| {
-            let page = registry.feed_after(place, &of_jobs, usize::MAX).ok()?;
-            Some(page.events.iter().map(event_text).collect::<Vec<_>>())
+            let entry = registry.feed_after(place, &of_jobs, usize::MAX).ok()?;
+            Some(entry.events.iter().map(event_text).collect::<Vec<_>>())
         };
         let start = registry.feed_start();
         let before = start.map(|start| start.max(Place { index: index.0 - 1, sub: u32::MAX }));
@@ -71,7 +71,7 @@ impl Observed {
         Observed {
             index,
             now_ms,
-            asked,
+            command,
             jobs: IDS.iter().filter_map(|id| job(id)).collect(),
             events: before.and_then(all),
             feed: feed.and_then(|start| Some((start, all(start)?))),
@@ -88,9 +88,9 @@ pub(crate) struct Jobs {
     /// All jobs, sorted by id.
     jobs: Vec<Job>,
     /// The changes that the model expects from the current entry: one line for each change of a job.
-    told: Vec<String>,
+    changes: Vec<String>,
     /// All job events so far, in the order of the event feed.
-    feed: Vec<Told>,
+    feed: Vec<FeedLine>,
 }
 
 impl Jobs {
@@ -110,12 +110,12 @@ impl Jobs {
         self.through = observed.index;
         let now_ms = observed.now_ms;
         let broken = |what| Err(Violation::safety("a declared machine decides as a plain model does", what));
-        self.told.clear();
-        match &observed.asked {
+        self.changes.clear();
+        match &observed.command {
             None => self.time_out_all(now_ms),
             Some((command, reply)) => {
                 let expected = self.decide(command, now_ms).unwrap_or_else(str::to_owned);
-                let found = told(reply);
+                let found = reply_text(reply);
                 if expected != found {
                     return broken(format!("{}: {command:?} gives {found}, not {expected}", observed.index));
                 }
@@ -125,7 +125,7 @@ impl Jobs {
             let (index, found) = (observed.index, &observed.jobs);
             return broken(format!(
                 "{index}: after {:?} the jobs are {found:?}, not {:?}",
-                observed.asked, self.jobs
+                observed.command, self.jobs
             ));
         }
         if let Some(events) = &observed.events {
@@ -134,7 +134,7 @@ impl Jobs {
             let mut found: Vec<_> =
                 events.iter().map(|(_, text)| text).filter(|text| *text != DEFINED).collect();
             found.sort_by(by_id);
-            let mut expected: Vec<_> = self.told.iter().collect();
+            let mut expected: Vec<_> = self.changes.iter().collect();
             expected.sort_by(by_id);
             if found != expected {
                 let what = format!("{}: {found:?}, and not {expected:?}", observed.index);
@@ -148,7 +148,7 @@ impl Jobs {
     /// Checks that a node's event feed matches the recorded events up to its last applied entry. A reader must be able to continue on any node.
     fn check_feed(&self, observed: &Observed) -> Result<(), Violation> {
         let Some((start, found)) = &observed.feed else { return Ok(()) };
-        let is_there = |(place, _): &&Told| place > start && place.index <= observed.index.0;
+        let is_there = |(place, _): &&FeedLine| place > start && place.index <= observed.index.0;
         if self.feed.iter().filter(is_there).eq(found) {
             return Ok(());
         }
@@ -182,11 +182,11 @@ impl Jobs {
                 Ok("deleted".to_owned())
             }
             Command::Transact(steps) => {
-                let (before, told) = (self.jobs.clone(), self.told.len());
+                let (before, changes) = (self.jobs.clone(), self.changes.len());
                 for (place, step) in steps.iter().enumerate() {
                     if self.decide(step, now_ms).is_err() {
                         self.jobs = before;
-                        self.told.truncate(told);
+                        self.changes.truncate(changes);
                         return Ok(format!("step {place} failed"));
                     }
                 }
@@ -217,7 +217,7 @@ impl Jobs {
         let (version, since_ms) = (self.newest, now_ms);
         let state = first(version).to_owned();
         let job = Job { id, version, state, revision: 1, owner, tries: 0, deadline_ms: None, since_ms };
-        self.told.push(job.text());
+        self.changes.push(job.text());
         self.jobs.push(job);
         self.jobs.sort_by(|a, b| a.id.cmp(&b.id));
         Ok("created".to_owned())
@@ -236,7 +236,7 @@ impl Jobs {
                     return Err("no_transition");
                 }
                 job.enter(state, now_ms);
-                self.told.push(job.text());
+                self.changes.push(job.text());
                 state.clone()
             }
         };
@@ -276,7 +276,7 @@ impl Jobs {
             (job.version, job.revision, job.tries) = (2, job.revision + 1, job.tries + 10);
             // The timer keeps its start and gets the duration of the new version.
             job.deadline_ms = job.limit_ms().map(|limit_ms| (job.since_ms + limit_ms).max(now_ms));
-            self.told.push(job.text());
+            self.changes.push(job.text());
             moved += 1;
         }
         format!("{moved} in version {newest}")
@@ -319,7 +319,7 @@ impl Jobs {
         } else {
             job.enter(to, now_ms);
         }
-        self.told.push(job.text());
+        self.changes.push(job.text());
         Ok(to.to_owned())
     }
 
@@ -342,12 +342,12 @@ impl Jobs {
         } else {
             job.enter("Failed", now_ms);
         }
-        self.told.push(job.text());
+        self.changes.push(job.text());
     }
 
     fn remove(&mut self, place: usize) {
         let job = self.jobs.remove(place);
-        self.told.push(format!("{} deleted r{}", job.id, job.revision));
+        self.changes.push(format!("{} deleted r{}", job.id, job.revision));
     }
 }
 
@@ -374,7 +374,7 @@ impl Job {
     }
 }
 
-fn event_text(event: &FeedEvent) -> Told {
+fn event_text(event: &FeedEvent) -> FeedLine {
     let record = event.record();
     let state = match record.what {
         HistoryKind::Created { to }
@@ -402,7 +402,7 @@ fn first(version: u64) -> &'static str {
 /// The job states that exist in both versions of the machine `jobs`.
 const STATES: [&str; 3] = ["Running", "Failed", "Done"];
 
-fn told(reply: &Reply) -> String {
+fn reply_text(reply: &Reply) -> String {
     match reply {
         Reply::Defined(_) => "defined".to_owned(),
         Reply::Created(_) => "created".to_owned(),

@@ -13,7 +13,7 @@ use quorate_raft::ready::Write;
 use quorate_raft::stored::Stored;
 use quorate_raft::types::{EntryId, Index, NodeId, Term, WriteNumber};
 
-use super::by_node::{ByNode, aside};
+use super::by_node::{ByNode, other_process};
 use super::damage::Damage;
 use super::violation::Violation;
 use crate::node::storage;
@@ -95,16 +95,16 @@ struct Shadow {
 
 impl Shadow {
     /// The node's term and vote, including writes that are not durable yet.
-    fn asked(&self) -> HardState {
+    fn requested(&self) -> HardState {
         self.pending.iter().rev().find_map(|write| write.hard_state).unwrap_or(self.hard_state)
     }
 
     /// Whether a write only repeats entries whose earlier write failed on a full disk.
     fn holds_refused(&self, write: &Write) -> bool {
-        let stands = |entry: &Entry| self.written.get(position(entry.id.index)) == Some(&entry.id);
+        let matches = |entry: &Entry| self.written.get(position(entry.id.index)) == Some(&entry.id);
         let first = write.entries.first().map(|entry| entry.id.index);
         first.is_some_and(|first| self.refused.is_some_and(|from| first >= from))
-            && write.entries.iter().all(stands)
+            && write.entries.iter().all(matches)
     }
 }
 
@@ -149,13 +149,13 @@ impl Logs {
     }
 
     /// Two processes can run with the id `node`, and each has its own recorded log. This call switches from one process to the other.
-    pub(super) fn exchange(&mut self, node: NodeId) {
-        self.shadows.exchange(node);
+    pub(super) fn switch_process(&mut self, node: NodeId) {
+        self.shadows.switch_process(node);
     }
 
     /// Records that one of two processes with the id `node` has ended. The check treats the durable data of that process as data that the node has lost.
     pub(super) fn on_other_ended(&mut self, node: NodeId) {
-        if let Some(shadow) = self.shadows.remove(&aside(node)) {
+        if let Some(shadow) = self.shadows.remove(&other_process(node)) {
             self.note_lost(node, shadow);
         }
     }
@@ -176,7 +176,7 @@ impl Logs {
     }
 
     /// Records that an older copy replaces a node's disk, so its next start may recover less than was durable.
-    pub(super) fn on_older_copy(&mut self, node: NodeId) {
+    pub(super) fn on_rollback(&mut self, node: NodeId) {
         if let Some(shadow) = self.shadows.remove(&node) {
             self.note_lost(node, shadow);
         }
@@ -187,7 +187,7 @@ impl Logs {
     /// - The version of a second process that runs with the same node id.
     fn promised(&self, node: NodeId) -> impl Iterator<Item = (&[EntryId], HardState)> {
         let before = self.before_copy.get(&node).map(|lost| (lost.log.as_slice(), lost.hard_state));
-        let other = self.shadows.get(&aside(node)).map(|shadow| (shadow.durable.as_slice(), shadow.asked()));
+        let other = self.shadows.get(&other_process(node)).map(|shadow| (shadow.durable.as_slice(), shadow.requested()));
         before.into_iter().chain(other)
     }
 
@@ -199,7 +199,7 @@ impl Logs {
     /// Whether the node's durable log is older than one of these logs:
     /// - The log that the node lost when its disk was replaced by an older copy.
     /// - The log of a second process that runs with the same node id.
-    pub(super) fn is_older_copy(&self, node: NodeId) -> bool {
+    pub(super) fn is_rolled_back(&self, node: NodeId) -> bool {
         self.promised(node).any(|(log, _)| self.durable(node).last() < log.last())
     }
 
@@ -213,39 +213,39 @@ impl Logs {
             newest > term || newest == term && vote.is_some_and(|vote| vote != candidate)
         };
         // A node's vote for itself is also unsafe if a second running process with the same node id has voted for itself in this term.
-        let stands = |other: &Shadow| {
-            let HardState { term: newest, vote, .. } = other.asked();
+        let matches = |other: &Shadow| {
+            let HardState { term: newest, vote, .. } = other.requested();
             candidate == node && newest == term && vote == Some(node)
         };
-        self.is_older_copy(node)
+        self.is_rolled_back(node)
             || self.promised(node).any(|(_, hard_state)| forbids(hard_state))
-            || self.shadows.get(&aside(node)).is_some_and(stands)
+            || self.shadows.get(&other_process(node)).is_some_and(matches)
     }
 
     /// Checks a write that clears the flag `behind`:
     /// - The node must again hold all entries that were durable on it.
     /// - If the node has already voted in the write's term, the write must contain a vote, so that the node cannot vote again.
     fn check_caught_up(&self, node: NodeId, write: &Write) -> Result<(), Violation> {
-        let (Some(asked), Some(shadow)) = (write.hard_state, self.shadows.get(&node)) else { return Ok(()) };
-        if asked.rolled_back || !shadow.asked().rolled_back {
+        let (Some(requested), Some(shadow)) = (write.hard_state, self.shadows.get(&node)) else { return Ok(()) };
+        if requested.rolled_back || !shadow.requested().rolled_back {
             return Ok(());
         }
         let is_free = |(_, HardState { term, vote, .. }): (&[EntryId], HardState)| {
-            term == asked.term && vote.is_some() && asked.vote.is_none()
+            term == requested.term && vote.is_some() && requested.vote.is_none()
         };
-        if !self.is_older_copy(node) && !self.promised(node).any(is_free) {
+        if !self.is_rolled_back(node) && !self.promised(node).any(is_free) {
             return Ok(());
         }
         let had: Vec<_> = self.promised(node).map(|(log, hard_state)| (log.last(), hard_state)).collect();
-        let what = format!("{node} ends at {:?} with {asked:?}, and had {had:?}", shadow.durable.last());
+        let what = format!("{node} ends at {:?} with {requested:?}, and had {had:?}", shadow.durable.last());
         Err(Violation::safety("a node is behind until it holds all again that it promised to keep", what))
     }
 
     /// Whether the entry `id` is durable on `node`, or was durable before the node's disk was replaced by an older copy.
     pub(super) fn held(&self, node: NodeId, id: EntryId) -> bool {
-        let stands = |log: &[EntryId]| log.get(position(id.index)) == Some(&id);
-        stands(self.durable(node))
-            || self.is_older_copy(node) && self.promised(node).any(|(log, _)| stands(log))
+        let matches = |log: &[EntryId]| log.get(position(id.index)) == Some(&id);
+        matches(self.durable(node))
+            || self.is_rolled_back(node) && self.promised(node).any(|(log, _)| matches(log))
     }
 
     /// Whether `entry` has the same content as the first entry that was written with its id.
@@ -267,13 +267,13 @@ impl Logs {
             shadow.written.clone_from(covered);
         }
         for entry in &write.repaired {
-            let stands = shadow.written.get(position(entry.id.index)) == Some(&entry.id);
+            let matches = shadow.written.get(position(entry.id.index)) == Some(&entry.id);
             let is_lost = shadow.damage.as_ref().is_some_and(|damage| damage.is_lost(entry.id));
-            if !stands || !is_lost {
-                let what = format!("{node} repairs {}, in the log: {stands}, lost: {is_lost}", entry.id);
+            if !matches || !is_lost {
+                let what = format!("{node} repairs {}, in the log: {matches}, lost: {is_lost}", entry.id);
                 return Err(Violation::safety("only what is lost is repaired", what));
             }
-            know(&mut self.known, node, before(&shadow.written, entry.id.index), entry)?;
+            record_entry(&mut self.known, node, before(&shadow.written, entry.id.index), entry)?;
         }
         let mut prev = match write.entries.first() {
             Some(first) if first.id.index > last_index(&shadow.written).next() => {
@@ -286,7 +286,7 @@ impl Logs {
             None => EntryId::ZERO,
         };
         for entry in &write.entries {
-            know(&mut self.known, node, prev, entry)?;
+            record_entry(&mut self.known, node, prev, entry)?;
             prev = entry.id;
         }
         let seen = SeenWrite {
@@ -303,7 +303,7 @@ impl Logs {
         // If this write sets the flag `behind` again, the node has detected a new loss of data. The flag then counts as durable only after this write
         // is synced.
         let is_lost_anew =
-            write.hard_state.is_some_and(|asked| asked.rolled_back) && !shadow.asked().rolled_back;
+            write.hard_state.is_some_and(|requested| requested.rolled_back) && !shadow.requested().rolled_back;
         shadow.noted_behind &= !is_lost_anew;
         shadow.pending.push_back(seen);
         Ok(())
@@ -311,7 +311,7 @@ impl Logs {
 
     /// Drops write `from` and all later writes of a node, because its disk is full. The node keeps their data in memory and retries.
     /// If a dropped write installs a snapshot, returns the snapshot's last entry.
-    pub(super) fn on_no_room(&mut self, node: NodeId, from: WriteNumber) -> Option<EntryId> {
+    pub(super) fn on_disk_full(&mut self, node: NodeId, from: WriteNumber) -> Option<EntryId> {
         let shadow = self.shadows.of(node);
         let kept = shadow.pending.partition_point(|write| write.number < from);
         let gone = shadow.pending.split_off(kept);
@@ -422,7 +422,7 @@ impl Logs {
         let mut recovered = compacted;
         recovered.extend(storage::ids_of(stored));
         for entry in log {
-            know(&mut self.known, node, before(&recovered, entry.id.index), entry)?;
+            record_entry(&mut self.known, node, before(&recovered, entry.id.index), entry)?;
         }
         let shadow = self.shadows.of(node);
         let first_start = shadow.durable.is_empty();
@@ -491,7 +491,7 @@ fn could_recover(shadow: &Shadow, hard_state: HardState, recovered: &[EntryId]) 
 }
 
 /// Records an entry, and checks that earlier entries with its id had the same content and predecessor (log matching).
-fn know(known: &mut Known, node: NodeId, prev: EntryId, entry: &Entry) -> Result<(), Violation> {
+fn record_entry(known: &mut Known, node: NodeId, prev: EntryId, entry: &Entry) -> Result<(), Violation> {
     let now = (prev, fingerprint(entry));
     match known.get(entry.id) {
         None => {

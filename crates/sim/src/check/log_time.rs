@@ -8,7 +8,7 @@ use quorate_raft::config::Config;
 use quorate_raft::entry::{Entry, Membership};
 use quorate_raft::types::{EntryId, NodeId, Term};
 
-use super::violation::{Seen, Violation};
+use super::violation::{NodeView, Violation};
 
 /// The check of entry timestamps against the nodes' wall clocks.
 #[derive(Debug)]
@@ -54,7 +54,7 @@ impl LogTime {
     /// Checks the timestamps of the entries that a leader has created. `in_force` are the memberships that were active during the turn.
     pub(super) fn on_write<'a>(
         &mut self,
-        seen: Seen,
+        seen: NodeView,
         entries: &[Entry],
         in_force: impl Iterator<Item = &'a Membership>,
     ) -> Result<(), Violation> {

@@ -11,7 +11,7 @@ use quorate_raft::types::{EntryId, NodeId, Term};
 
 use super::by_node::ByNode;
 use super::log_matching::position;
-use super::violation::{Seen, Violation};
+use super::violation::{NodeView, Violation};
 
 /// The check of membership changes. It tracks the membership entries in the log of each node.
 #[derive(Debug, Default)]
@@ -28,8 +28,8 @@ pub struct Members {
 
 impl Members {
     /// Switches to the membership records of the other process, when two simulated processes share the id `node`. Each process has its own records.
-    pub(super) fn exchange(&mut self, node: NodeId) {
-        self.logs.exchange(node);
+    pub(super) fn switch_process(&mut self, node: NodeId) {
+        self.logs.switch_process(node);
     }
 
     /// Rebuilds a node's list of memberships when the node starts. `compacted` holds the ids of the entries before the start of `log`.
@@ -57,7 +57,7 @@ impl Members {
     /// Records the membership entries of a write, and checks those that the node created as leader. `log` is the node's log before the write.
     pub(super) fn on_write(
         &mut self,
-        seen: Seen,
+        seen: NodeView,
         write: Option<&Write>,
         log: &[EntryId],
     ) -> Result<(), Violation> {
@@ -125,7 +125,7 @@ fn memberships(log: &[Entry]) -> impl Iterator<Item = (EntryId, Arc<Membership>)
 
 /// Checks that a leader may append the membership `after`, given `before`, the newest membership in its log.
 fn check_change(
-    seen: Seen,
+    seen: NodeView,
     id: EntryId,
     before: Option<&(EntryId, Arc<Membership>)>,
     after: &Membership,

@@ -40,7 +40,7 @@ use self::applied::Applied;
 use self::budgets::Budgets;
 use self::calm::Calm;
 use self::commit::Commits;
-use self::disk_full::FullLeaders;
+use self::disk_full::DiskFullLeaders;
 use self::election::Elections;
 use self::jobs::Jobs;
 use self::linearizable::witness::Witness;
@@ -52,7 +52,7 @@ use self::replay::Replay;
 use self::rounds::Rounds;
 use self::versions::Versions;
 
-pub use self::violation::{Seen, Violation, ViolationKind};
+pub use self::violation::{NodeView, Violation, ViolationKind};
 
 /// All correctness checks of one simulator run, with the data that they have recorded so far.
 #[derive(Debug, Default)]
@@ -60,7 +60,7 @@ pub struct Checks {
     elections: Elections,
     logs: Logs,
     commits: Commits,
-    full_leaders: FullLeaders,
+    disk_full_leaders: DiskFullLeaders,
     members: Members,
     applied: Applied,
     time: LogTime,
@@ -72,7 +72,7 @@ pub struct Checks {
     pub(crate) versions: Versions,
     pub(crate) jobs: Jobs,
     /// The votes (voter, term, candidate) that were safe when the voter decided on them: they did not conflict with data that the voter had lost.
-    fair_votes: BTreeSet<(NodeId, Term, NodeId)>,
+    safe_votes: BTreeSet<(NodeId, Term, NodeId)>,
     rejoins: Rejoins,
     /// The check that each read sees all writes acknowledged before it began.
     pub linearizable: Witness,
@@ -131,31 +131,31 @@ impl Checks {
     }
 
     /// An older copy of a node's disk is put back while the node is down.
-    pub fn on_older_copy(&mut self, node: NodeId) {
-        self.logs.on_older_copy(node);
+    pub fn on_rollback(&mut self, node: NodeId) {
+        self.logs.on_rollback(node);
     }
 
     /// Two simulated processes can share the id `node`. The checks keep separate data for each process, and use the data of one process at a time.
     /// This call selects the other process.
-    pub fn exchange(&mut self, node: NodeId) {
-        self.logs.exchange(node);
-        self.commits.exchange(node);
-        self.full_leaders.exchange(node);
-        self.members.exchange(node);
-        self.applied.exchange(node);
-        self.budgets.exchange(node);
-        self.rounds.exchange(node);
+    pub fn switch_process(&mut self, node: NodeId) {
+        self.logs.switch_process(node);
+        self.commits.switch_process(node);
+        self.disk_full_leaders.switch_process(node);
+        self.members.switch_process(node);
+        self.applied.switch_process(node);
+        self.budgets.switch_process(node);
+        self.rounds.switch_process(node);
     }
 
-    /// Records that one of two processes with the id `node` has ended. The checks must already use the data of the surviving process; `exchange`
+    /// Records that one of two processes with the id `node` has ended. The checks must already use the data of the surviving process; `switch_process`
     /// switches between the two.
     pub fn on_other_ended(&mut self, node: NodeId) {
         self.logs.on_other_ended(node);
     }
 
     /// Whether `node` runs on an older copy of its disk and still lacks entries that were durable on the original disk.
-    pub fn is_older_copy(&self, node: NodeId) -> bool {
-        self.logs.is_older_copy(node)
+    pub fn is_rolled_back(&self, node: NodeId) -> bool {
+        self.logs.is_rolled_back(node)
     }
 
     /// Whether a vote for `candidate` in `term` is unsafe, because `node` has lost votes or entries by running on an older copy of its disk.
@@ -166,19 +166,19 @@ impl Checks {
             && (candidate == node || !self.elections.has_won(candidate, term))
     }
 
-    /// Whether a new vote of `node` is unsafe because the node runs on an older copy of its disk. A safe vote is added to `fair_votes`.
+    /// Whether a new vote of `node` is unsafe because the node runs on an older copy of its disk. A safe vote is added to `safe_votes`.
     pub fn breaks_promise(&mut self, node: NodeId, term: Term, candidate: NodeId) -> bool {
         let breaks = self.has_forgotten(node, term, candidate);
         if !breaks {
-            self.fair_votes.insert((node, term, candidate));
+            self.safe_votes.insert((node, term, candidate));
         }
         breaks
     }
 
     /// Records a follower's response that a leader receives.
-    pub fn on_answer(&mut self, node: NodeId, now_us: u64, envelope: &Envelope) {
+    pub fn on_response(&mut self, node: NodeId, now_us: u64, envelope: &Envelope) {
         let (from, log) = ((envelope.from, envelope.term), self.logs.written(node));
-        self.acknowledged.on_answer((node, now_us), from, &envelope.message, log);
+        self.acknowledged.on_response((node, now_us), from, &envelope.message, log);
     }
 
     /// Checks that a heartbeat carries the id of the follower's last acknowledged entry. Other messages are ignored. The check is skipped if the
@@ -195,7 +195,7 @@ impl Checks {
     /// A heartbeat carries the id of the follower's last acknowledged entry, so that the follower can detect lost data. Returns the id expected in
     /// the heartbeat of `round`, if the follower `node` has lost that entry.
     pub fn lost_by(&self, node: NodeId, leader: NodeId, term: Term, round: u64) -> Option<EntryId> {
-        self.acknowledged.named(leader, node, term, round).filter(|named| self.lacks(node, *named))
+        self.acknowledged.expected(leader, node, term, round).filter(|named| self.lacks(node, *named))
     }
 
     /// Whether the log of `node` lacks the entry `id`.
@@ -217,16 +217,16 @@ impl Checks {
     ///
     /// # Errors
     /// When a rule of elections, logs or commits was broken.
-    pub fn on_turn(&mut self, seen: Seen, write: Option<&Write>) -> Result<(), Violation> {
+    pub fn on_turn(&mut self, seen: NodeView, write: Option<&Write>) -> Result<(), Violation> {
         // A write that is repeated after a full disk adds no new entries and truncates nothing.
         let again = write.is_some_and(|write| self.logs.is_written_again(seen.node, write));
         if let Some(write) = write
             && !again
         {
-            let gives_back = write.install.as_ref().is_some_and(|meta| {
-                self.logs.damage(seen.node).is_some_and(|damage| damage.is_mended_by(meta.last))
+            let is_repair = write.install.as_ref().is_some_and(|meta| {
+                self.logs.damage(seen.node).is_some_and(|damage| damage.is_repaired_by(meta.last))
             });
-            self.commits.on_write(seen, write, self.logs.written(seen.node), gives_back)?;
+            self.commits.on_write(seen, write, self.logs.written(seen.node), is_repair)?;
         }
         let install = write.and_then(|write| write.install.as_ref());
         let install = install.map(|meta| self.log_behind(seen.node, meta.last)).transpose()?;
@@ -265,14 +265,14 @@ impl Checks {
     ///
     /// # Errors
     /// When the node has led with a full disk for more than two election timeouts.
-    pub fn on_ticks(&mut self, seen: Seen, ticks: u64, timeout_ticks: u64) -> Result<(), Violation> {
+    pub fn on_ticks(&mut self, seen: NodeView, ticks: u64, timeout_ticks: u64) -> Result<(), Violation> {
         let led = (seen.leads && seen.paused).then_some(seen.term);
-        self.full_leaders.on_turn(seen.node, led, ticks, timeout_ticks)
+        self.disk_full_leaders.on_turn(seen.node, led, ticks, timeout_ticks)
     }
 
     /// Records a peer's answer to a heartbeat round of `node`.
-    pub fn on_round_answered(&mut self, node: NodeId, term: Term, from: NodeId, round: u64, is_behind: bool) {
-        self.rounds.on_answer(node, term, from, round, is_behind);
+    pub fn on_round_response(&mut self, node: NodeId, term: Term, from: NodeId, round: u64, is_behind: bool) {
+        self.rounds.on_response(node, term, from, round, is_behind);
     }
 
     /// Checks the reads that a leader has confirmed by a heartbeat round in its current turn.
@@ -327,8 +327,8 @@ impl Checks {
     }
 
     /// Records that a node's disk is full and has dropped the pending writes whose number is `from` or higher.
-    pub fn on_no_room(&mut self, node: NodeId, from: WriteNumber) {
-        if let Some(last) = self.logs.on_no_room(node, from) {
+    pub fn on_disk_full(&mut self, node: NodeId, from: WriteNumber) {
+        if let Some(last) = self.logs.on_disk_full(node, from) {
             self.commits.on_install_refused(node, last);
         }
     }
@@ -353,7 +353,7 @@ impl Checks {
         // Skip a vote that was safe when the node decided on it. A second check could raise a false alarm: while the vote waited for its fsync,
         // another process with the same node id may have stored newer data. The voter would then wrongly look outdated.
         let is_forgotten = |candidate| {
-            !self.fair_votes.contains(&(envelope.from, envelope.term, candidate))
+            !self.safe_votes.contains(&(envelope.from, envelope.term, candidate))
                 && self.has_forgotten(envelope.from, envelope.term, candidate)
         };
         if candidate.is_some_and(is_forgotten) {

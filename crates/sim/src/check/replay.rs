@@ -1,6 +1,6 @@
 //! Checks that the state after a snapshot, an install or a restart equals the state from applying the whole log. States are compared by the bytes of
 //! their snapshots. These cover the state machine, the ordered tables of sessions and keys, the members, the time, the feature level and the state
-//! hash. Runs with a user's state machine are skipped, because it may encode equal states differently; `guests.rs` checks those runs.
+//! hash. Runs with a user's state machine are skipped, because it may encode equal states differently; `user_check.rs` checks those runs.
 
 use std::collections::BTreeMap;
 
@@ -15,19 +15,19 @@ use quorate_replica::session::SessionLimits;
 use super::log_matching::last_index;
 use super::violation::Violation;
 use crate::rng::{HASH_START, hash_content};
-use crate::workload::combined::Host;
+use crate::workload::combined::CombinedMachine;
 
 /// Records all applied entries of a run, and hashes of the nodes' states at selected log indices. The final check replays the entries and compares the hashes.
 #[derive(Debug, Default)]
 pub(crate) struct Replay {
     /// All applied entries, starting at index 1.
     entries: Vec<Entry>,
-    seen: BTreeMap<Index, Sighting>,
+    seen: BTreeMap<Index, Observation>,
 }
 
 /// The state of a node after an entry.
 #[derive(Copy, Clone, Debug)]
-struct Sighting {
+struct Observation {
     node: NodeId,
     /// The occasion on which the state was recorded, such as "took a snapshot". Used in failure messages.
     when: &'static str,
@@ -53,13 +53,13 @@ impl Replay {
         &mut self,
         node: NodeId,
         when: &'static str,
-        applier: &Applier<Host>,
+        applier: &Applier<CombinedMachine>,
     ) -> Result<(), Violation> {
         let index = applier.applied().index;
-        if index == Index(0) || applier.state().guest().is_some() {
+        if index == Index(0) || applier.state().user().is_some() {
             return Ok(());
         }
-        let now = Sighting { node, when, hashes: hashes_of(applier) };
+        let now = Observation { node, when, hashes: hashes_of(applier) };
         let first = *self.seen.entry(index).or_insert(now);
         compare(index, &now, first.hashes, &format!("{} {}", first.node, first.when))
     }
@@ -69,22 +69,22 @@ impl Replay {
     /// # Errors
     /// When a recorded state differs from the replayed state.
     pub(crate) fn check_final(&self, limits: &SessionLimits) -> Result<(), Violation> {
-        let host = Host::new(NodeId::new(REPLAYING), None);
-        let mut applier = Applier::new(host, Level::MAX, limits.clone());
+        let machine = CombinedMachine::new(NodeId::new(REPLAYING), None);
+        let mut applier = Applier::new(machine, Level::MAX, limits.clone());
         let mut rest = self.entries.as_slice();
-        for (index, sighting) in &self.seen {
+        for (index, observation) in &self.seen {
             let len = rest.iter().take_while(|entry| entry.id.index <= *index).count();
             let (entries, behind) = rest.split_at(len);
             rest = behind;
             applier.apply(ApplyBatch { entries: entries.to_vec(), waiters: Vec::new() });
             assert!(applier.applied().index == *index, "what a node has applied was seen when it did");
-            compare(*index, sighting, hashes_of(&applier), "a state that applied the whole log")?;
+            compare(*index, observation, hashes_of(&applier), "a state that applied the whole log")?;
         }
         Ok(())
     }
 }
 
-fn compare(index: Index, seen: &Sighting, hashes: [u64; 2], other: &str) -> Result<(), Violation> {
+fn compare(index: Index, seen: &Observation, hashes: [u64; 2], other: &str) -> Result<(), Violation> {
     if seen.hashes == hashes {
         return Ok(());
     }
@@ -93,7 +93,7 @@ fn compare(index: Index, seen: &Sighting, hashes: [u64; 2], other: &str) -> Resu
     Err(Violation::safety("a restored state is the state of the whole log", what))
 }
 
-fn hashes_of(applier: &Applier<Host>) -> [u64; 2] {
+fn hashes_of(applier: &Applier<CombinedMachine>) -> [u64; 2] {
     // Use the term of the last applied entry, because nodes with equal states may have different current terms.
     let (meta, write) = applier.snapshot(applier.applied().term);
     let (mut covers, mut state) = (BytesMut::new(), Vec::new());

@@ -13,15 +13,15 @@ use super::violation::Violation;
 /// The heartbeat responses that each leader has received.
 #[derive(Debug, Default)]
 pub(super) struct Rounds {
-    leaders: ByNode<Answers>,
+    leaders: ByNode<Responses>,
 }
 
 /// The heartbeat responses that one leader has received in one term.
 #[derive(Debug, Default)]
-struct Answers {
+struct Responses {
     term: Term,
     /// The newest round that each peer has answered.
-    answered: BTreeMap<NodeId, u64>,
+    newest_round: BTreeMap<NodeId, u64>,
     /// The peers that have reported lost data. The leader may or may not have counted their heartbeat responses toward a quorum, depending on the
     /// order in which messages arrived.
     doubtful: BTreeSet<NodeId>,
@@ -29,22 +29,22 @@ struct Answers {
     used: u64,
 }
 
-impl Answers {
+impl Responses {
     /// The newest heartbeat round that a quorum has answered. The quorum may include the leader, and the peers for which `counts` is true.
     fn confirmed(&self, leader: NodeId, membership: &Membership, counts: impl Fn(NodeId) -> bool) -> u64 {
-        let has_answered = |voter: NodeId, round: u64| {
+        let has_responded = |voter: NodeId, round: u64| {
             voter == leader
-                || counts(voter) && self.answered.get(&voter).is_some_and(|newest| *newest >= round)
+                || counts(voter) && self.newest_round.get(&voter).is_some_and(|newest| *newest >= round)
         };
-        let rounds = self.answered.values().copied();
-        rounds.filter(|round| is_quorum(membership, |voter| has_answered(voter, *round))).max().unwrap_or(0)
+        let rounds = self.newest_round.values().copied();
+        rounds.filter(|round| is_quorum(membership, |voter| has_responded(voter, *round))).max().unwrap_or(0)
     }
 }
 
 impl Rounds {
     /// Two processes can run with the id `node`, and each has its own recorded heartbeat responses. This call switches from one process to the other.
-    pub(super) fn exchange(&mut self, node: NodeId) {
-        self.leaders.exchange(node);
+    pub(super) fn switch_process(&mut self, node: NodeId) {
+        self.leaders.switch_process(node);
     }
 
     /// Forgets the heartbeat responses to a restarted node, because it cannot lead any of its earlier terms again.
@@ -53,7 +53,7 @@ impl Rounds {
     }
 
     /// Records a peer's answer to a heartbeat round. The number 0 names no round and is ignored.
-    pub(super) fn on_answer(
+    pub(super) fn on_response(
         &mut self,
         leader: NodeId,
         term: Term,
@@ -64,15 +64,15 @@ impl Rounds {
         if round == 0 {
             return;
         }
-        let answers = self.leaders.of(leader);
-        if term > answers.term {
-            *answers = Answers { term, ..Answers::default() };
+        let responses = self.leaders.of(leader);
+        if term > responses.term {
+            *responses = Responses { term, ..Responses::default() };
         }
-        if term == answers.term {
-            let newest = answers.answered.entry(from).or_default();
+        if term == responses.term {
+            let newest = responses.newest_round.entry(from).or_default();
             *newest = round.max(*newest);
             if is_behind {
-                answers.doubtful.insert(from);
+                responses.doubtful.insert(from);
             }
         }
     }
@@ -83,22 +83,22 @@ impl Rounds {
         leader: NodeId,
         in_force: impl Iterator<Item = &'a Membership>,
     ) -> Result<(), Violation> {
-        let answers = self.leaders.of(leader);
+        let responses = self.leaders.of(leader);
         let (mut confirmed, mut used) = (0, u64::MAX);
         for membership in in_force {
             if is_quorum(membership, |voter| voter == leader) {
                 return Ok(());
             }
-            confirmed = confirmed.max(answers.confirmed(leader, membership, |_| true));
-            used = used.min(answers.confirmed(leader, membership, |peer| !answers.doubtful.contains(&peer)));
+            confirmed = confirmed.max(responses.confirmed(leader, membership, |_| true));
+            used = used.min(responses.confirmed(leader, membership, |peer| !responses.doubtful.contains(&peer)));
         }
-        if confirmed > answers.used {
-            answers.used = used.max(answers.used);
+        if confirmed > responses.used {
+            responses.used = used.max(responses.used);
             return Ok(());
         }
         let what = format!(
             "{leader} serves reads in {}; a quorum has answered round {confirmed}, which earlier reads have used; answers: {:?}",
-            answers.term, answers.answered
+            responses.term, responses.newest_round
         );
         Err(Violation::safety("a read waits for a round that a quorum of the members in force answers", what))
     }

@@ -8,48 +8,48 @@ use quorate_raft::types::{Index, NodeId};
 
 use super::violation::Violation;
 use crate::rng::Rng;
-use crate::workload::user_machine::{Guest, Invitation, MAX_STATE_SHOWN_BYTES, Told};
+use crate::workload::user_machine::{UserMachine, UserFactory, MAX_STATE_SHOWN_BYTES, ApplyRecord};
 
 /// The recorded replies and states of the user's state machine in one run.
 #[derive(Debug)]
-pub(crate) struct Guests {
-    invitation: Invitation,
+pub(crate) struct UserMachineCheck {
+    factory: UserFactory,
     /// For each index: the first node that applied it, with that node's reply and state.
-    first: BTreeMap<Index, (NodeId, Told)>,
+    first: BTreeMap<Index, (NodeId, ApplyRecord)>,
     /// The random generator that decides after which commands the final check restores a state machine from its snapshot.
     restores: Rng,
 }
 
-impl Guests {
+impl UserMachineCheck {
     /// Creates the determinism check for a user's state machine. No replies or states are recorded yet.
-    pub(crate) fn new(invitation: Invitation, seed: u64) -> Guests {
-        Guests { invitation, first: BTreeMap::new(), restores: Rng::stream(seed, "restored guests") }
+    pub(crate) fn new(factory: UserFactory, seed: u64) -> UserMachineCheck {
+        UserMachineCheck { factory, first: BTreeMap::new(), restores: Rng::stream(seed, "restored guests") }
     }
 
     /// The functions that create an instance of the user's state machine.
-    pub(crate) fn invitation(&self) -> &Invitation {
-        &self.invitation
+    pub(crate) fn factory(&self) -> &UserFactory {
+        &self.factory
     }
 
     /// Compares a node's result for a command with the result of the first node that applied the command.
     ///
     /// # Errors
     /// When the reply or the state differs from that of another node, or the state machine broke a rule such as its invariant.
-    pub(crate) fn on_told(&mut self, node: NodeId, told: &Told) -> Result<(), Violation> {
-        let index = told.context.entry.index;
+    pub(crate) fn on_record(&mut self, node: NodeId, record: &ApplyRecord) -> Result<(), Violation> {
+        let index = record.context.entry.index;
         match self.first.get(&index) {
             Some((first, known)) => {
-                assert!(known.command == told.command, "one index holds one command");
+                assert!(known.command == record.command, "one index holds one command");
                 let rules = ["every node gives the same reply", "every node has the same state"];
                 let earlier = if *first == node { " in an earlier life" } else { "" };
-                self.compare(rules, (&format!("{first}{earlier}"), known), (&node.to_string(), told))?;
+                self.compare(rules, (&format!("{first}{earlier}"), known), (&node.to_string(), record))?;
             }
             None => {
-                self.first.insert(index, (node, told.clone()));
+                self.first.insert(index, (node, record.clone()));
             }
         }
-        match &told.broken {
-            Some(broken) => Err(self.violation(broken.rule, told, &format!("on {node}: {}", broken.what))),
+        match &record.broken {
+            Some(broken) => Err(self.violation(broken.rule, record, &format!("on {node}: {}", broken.what))),
             None => Ok(()),
         }
     }
@@ -59,13 +59,13 @@ impl Guests {
     /// # Errors
     /// When the client's reply differs from the reply that the nodes computed.
     pub(crate) fn on_acknowledged(&self, client: &str, index: Index, reply: &Bytes) -> Result<(), Violation> {
-        let (node, told) = self.first.get(&index).expect("what is acknowledged was applied by some node");
-        if told.reply.as_ref() == Some(reply) {
+        let (node, record) = self.first.get(&index).expect("what is acknowledged was applied by some node");
+        if record.reply.as_ref() == Some(reply) {
             return Ok(());
         }
-        let (replied, was_told) = (self.reply(told.reply.as_ref()), self.reply(Some(reply)));
-        let what = format!("{client} was told {was_told}, and {node} replied {replied}");
-        Err(self.violation("an acknowledged reply is the one that the log gives", told, &what))
+        let (replied, received) = (self.reply(record.reply.as_ref()), self.reply(Some(reply)));
+        let what = format!("{client} was told {received}, and {node} replied {replied}");
+        Err(self.violation("an acknowledged reply is the one that the log gives", record, &what))
     }
 
     /// Replays the whole log on two new state machines. The first runs without interruption. At random points, the second takes a snapshot and
@@ -75,38 +75,38 @@ impl Guests {
     /// When a reply or the state in a replay differs from that of the nodes.
     pub(crate) fn check_final(&mut self) -> Result<(), Violation> {
         let mut restores = self.restores.clone();
-        let mut alone = Guest::new(self.invitation.clone(), "a run of the log alone".into());
-        let mut restored = Guest::new(self.invitation.clone(), "a restored machine".into());
+        let mut alone = UserMachine::new(self.factory.clone(), "a run of the log alone".into());
+        let mut restored = UserMachine::new(self.factory.clone(), "a restored machine".into());
         let mut restored_at = Index(0);
-        for (place, (node, told)) in self.first.values().enumerate() {
-            let (node, index) = (node.to_string(), told.context.entry.index);
-            for guest in [&mut alone, &mut restored] {
-                guest.apply(&told.context, told.command.as_ref());
+        for (place, (node, record)) in self.first.values().enumerate() {
+            let (node, index) = (node.to_string(), record.context.entry.index);
+            for user in [&mut alone, &mut restored] {
+                user.apply(&record.context, record.command.as_ref());
             }
-            let again = |guest: &Guest| guest.told_from(place).first().cloned();
+            let again = |user: &UserMachine| user.records_from(place).first().cloned();
             let expect = "each command that is applied is told";
             let again = [again(&alone).expect(expect), again(&restored).expect(expect)];
             let rules = [
                 "the log in order gives the replies of the nodes",
                 "the log in order gives the state of the nodes",
             ];
-            self.compare(rules, (&node, told), ("a fresh machine, alone,", &again[0]))?;
+            self.compare(rules, (&node, record), ("a fresh machine, alone,", &again[0]))?;
             let rules = ["a restored machine goes on as the one that wrote the snapshot"; 2];
             let who = format!("a machine restored after index {restored_at}");
-            self.compare(rules, (&node, told), (&who, &again[1]))?;
+            self.compare(rules, (&node, record), (&who, &again[1]))?;
             if restores.chance(RESTORES_PER_MILLE) {
                 restored_at = index;
                 let snapshot = restored.snapshot().cloned();
                 restored.restore(snapshot).map_err(|error| {
                     let what = format!("after it, the machine does not take its own snapshot: {error}");
-                    self.violation("a snapshot can be restored", told, &what)
+                    self.violation("a snapshot can be restored", record, &what)
                 })?;
-                if restored.wake_at_ms != told.wake_at_ms {
+                if restored.wake_at_ms != record.wake_at_ms {
                     let what = format!(
                         "`wake_at_ms` is {:?}, and {:?} after `restore`",
-                        told.wake_at_ms, restored.wake_at_ms
+                        record.wake_at_ms, restored.wake_at_ms
                     );
-                    return Err(self.violation("a snapshot keeps the timers", told, &what));
+                    return Err(self.violation("a snapshot keeps the timers", record, &what));
                 }
             }
         }
@@ -114,17 +114,17 @@ impl Guests {
     }
 
     /// A line of the trace about one command.
-    pub(crate) fn describe(&self, told: &Told) -> String {
-        let (command, reply) = (self.invitation.show(told.command.as_ref()), self.reply(told.reply.as_ref()));
-        format!("{} {command} -> {reply}", told.context.entry)
+    pub(crate) fn describe(&self, record: &ApplyRecord) -> String {
+        let (command, reply) = (self.factory.show(record.command.as_ref()), self.reply(record.reply.as_ref()));
+        format!("{} {command} -> {reply}", record.context.entry)
     }
 
     /// Compares two results of one command. Reports `rules[0]` if the replies differ, and `rules[1]` if the states differ.
     fn compare(
         &self,
         rules: [&'static str; 2],
-        first: (&str, &Told),
-        second: (&str, &Told),
+        first: (&str, &ApplyRecord),
+        second: (&str, &ApplyRecord),
     ) -> Result<(), Violation> {
         let ((who, one), (other, two)) = (first, second);
         if one.reply != two.reply {
@@ -151,15 +151,15 @@ impl Guests {
     }
 
     fn reply(&self, reply: Option<&Bytes>) -> String {
-        reply.map_or_else(|| "nothing".to_owned(), self.invitation.show_reply)
+        reply.map_or_else(|| "nothing".to_owned(), self.factory.show_reply)
     }
 
     /// Builds the report for a violation of `rule`. The report shows the command that caused the violation and the last commands before it.
-    fn violation(&self, rule: &'static str, told: &Told, what: &str) -> Violation {
-        let command = self.invitation.show(told.command.as_ref());
-        let mut text = format!("at {}, {command}: {what}", told.context.entry);
-        let before = self.first.range(..told.context.entry.index).rev().take(BEFORE_SHOWN);
-        let before: Vec<_> = before.map(|(_, (_, told))| self.describe(told)).collect();
+    fn violation(&self, rule: &'static str, record: &ApplyRecord, what: &str) -> Violation {
+        let command = self.factory.show(record.command.as_ref());
+        let mut text = format!("at {}, {command}: {what}", record.context.entry);
+        let before = self.first.range(..record.context.entry.index).rev().take(BEFORE_SHOWN);
+        let before: Vec<_> = before.map(|(_, (_, record))| self.describe(record)).collect();
         if !before.is_empty() {
             text.push_str("\n  the commands before it:");
         }

@@ -48,7 +48,7 @@ impl fmt::Display for Violation {
 
 /// The state of a node after one of its turns.
 #[derive(Copy, Clone, PartialEq, Eq, Debug)]
-pub struct Seen {
+pub struct NodeView {
     /// The id of the observed node.
     pub node: NodeId,
     /// The node's current term.

@@ -8,7 +8,7 @@ use crate::rng::Rng;
 
 /// How the record of an entry is damaged.
 #[derive(Copy, Clone, PartialEq, Eq, Debug)]
-pub enum Rot {
+pub enum Corruption {
     /// One bit of the record is flipped.
     Bit,
     /// One sector of the record reads as zeros, as after a lost write.
@@ -18,32 +18,32 @@ pub enum Rot {
 }
 
 /// All kinds of damage to a record.
-pub const ROTS: [Rot; 3] = [Rot::Bit, Rot::LostSector, Rot::ForeignSector];
+pub const CORRUPTIONS: [Corruption; 3] = [Corruption::Bit, Corruption::LostSector, Corruption::ForeignSector];
 
-impl Rot {
+impl Corruption {
     /// Damages the newest record of the entry `id`. Returns the file name, or `None` if the disk has no such record.
-    pub fn strike(self, disk: &SimDisk, id: EntryId, rng: &mut Rng) -> Option<String> {
+    pub fn inject(self, disk: &SimDisk, id: EntryId, rng: &mut Rng) -> Option<String> {
         let (name, mut bytes, at, len) = find(disk, id)?;
         match self {
             // Flip a bit anywhere after the record's entry id. The id must stay intact so that the record can still be found.
-            Rot::Bit => {
+            Corruption::Bit => {
                 let offset = usize::try_from(rng.below((len - TIME_AT) as u64)).expect("a record is small");
                 bytes[at + TIME_AT + offset] ^= 1 << rng.below(8);
             }
-            Rot::LostSector | Rot::ForeignSector => {
+            Corruption::LostSector | Corruption::ForeignSector => {
                 let sectors = (at + len - 1) / SECTOR - at / SECTOR + 1;
                 let chosen = usize::try_from(rng.below(sectors as u64)).expect("a record is small");
                 let start = (at / SECTOR + chosen) * SECTOR;
                 let other =
                     usize::try_from(rng.below((bytes.len() / SECTOR) as u64)).expect("a file is small");
                 let foreign = match self {
-                    Rot::ForeignSector => bytes[other * SECTOR..(other + 1) * SECTOR].to_vec(),
-                    Rot::Bit | Rot::LostSector => vec![0; SECTOR],
+                    Corruption::ForeignSector => bytes[other * SECTOR..(other + 1) * SECTOR].to_vec(),
+                    Corruption::Bit | Corruption::LostSector => vec![0; SECTOR],
                 };
                 bytes[start..start + SECTOR].copy_from_slice(&foreign);
             }
         }
-        disk.plant(&name, &bytes);
+        disk.overwrite(&name, &bytes);
         Some(name)
     }
 }

@@ -16,7 +16,7 @@ pub(crate) struct Inode {
     /// Whether a faulty sync has dropped changes to the file. Reads still return these changes, but later syncs do not make them durable.
     ///
     /// Invariant: if this is true, the field `durable` is `Some`.
-    forgot: bool,
+    dropped_writes: bool,
 }
 
 /// A change of a file that is not durable yet.
@@ -35,9 +35,9 @@ pub(crate) enum Change {
 
 /// What happens to an unsynced change in a crash.
 #[derive(Copy, Clone, PartialEq, Eq, Debug)]
-pub(crate) enum Outcome {
+pub(crate) enum CrashEffect {
     /// The unsynced change to the file is kept, lost or partly written, at random.
-    Chance,
+    Random,
     /// The unsynced change survives the crash.
     Kept,
     /// The unsynced change is lost.
@@ -100,7 +100,7 @@ impl Inode {
 
     /// All changes become durable.
     pub(crate) fn sync(&mut self) {
-        if let Some(durable) = self.durable.as_mut().filter(|_| self.forgot) {
+        if let Some(durable) = self.durable.as_mut().filter(|_| self.dropped_writes) {
             for (change, _) in &self.pending {
                 durable.change(change);
             }
@@ -111,16 +111,16 @@ impl Inode {
     }
 
     /// Drops the unsynced changes, as a failed sync does: they never become durable, although reads still return them.
-    pub(crate) fn forget(&mut self) {
+    pub(crate) fn drop_unsynced(&mut self) {
         if !self.pending.is_empty() {
-            self.keep_apart();
-            self.forgot = true;
+            self.materialize_durable();
+            self.dropped_writes = true;
             self.pending.clear();
         }
     }
 
     /// Simulates a power loss: each unsynced change is kept, lost or torn.
-    pub(crate) fn crash(&mut self, outcome: Outcome, rng: &mut Rng) {
+    pub(crate) fn crash(&mut self, outcome: CrashEffect, rng: &mut Rng) {
         if let Some(durable) = self.durable.take() {
             self.current = durable;
         } else {
@@ -129,13 +129,13 @@ impl Inode {
             }
         }
         for (change, _) in self.pending.drain(..) {
-            let fate =
-                if outcome == Outcome::Chance { rng.below(3) } else { u64::from(outcome == Outcome::Lost) };
+            let effect =
+                if outcome == CrashEffect::Random { rng.below(3) } else { u64::from(outcome == CrashEffect::Lost) };
             match change {
-                change if fate == 0 => {
+                change if effect == 0 => {
                     self.current.change(&change);
                 }
-                Change::Write { offset, bytes } if fate == 2 => {
+                Change::Write { offset, bytes } if effect == 2 => {
                     for (at, chunk) in sectors(offset, &bytes) {
                         if rng.chance(500) {
                             self.current.write(at, chunk);
@@ -145,12 +145,12 @@ impl Inode {
                 Change::Write { .. } | Change::Len(_) => {}
             }
         }
-        self.forgot = false;
+        self.dropped_writes = false;
     }
 
     /// Bit rot: flips a bit, both on the disk and in the content that reads return.
-    pub(crate) fn rot(&mut self, at: usize, bit: u8) {
-        self.keep_apart();
+    pub(crate) fn flip_bit(&mut self, at: usize, bit: u8) {
+        self.materialize_durable();
         if let Some(durable) = &mut self.durable {
             durable.flip(at, bit);
         }
@@ -160,7 +160,7 @@ impl Inode {
     }
 
     /// Stores a copy of the file's durable content in `self.durable`. Without this copy, the durable content is computed by undoing the unsynced changes.
-    fn keep_apart(&mut self) {
+    fn materialize_durable(&mut self) {
         self.durable = Some(self.on_disk().into_owned());
     }
 }
@@ -237,17 +237,17 @@ impl Contents {
             self.len = self.len.max(end);
             return;
         }
-        self.reach(end);
+        self.grow_to(end);
         self.bytes[offset..end].copy_from_slice(written);
     }
 
     fn flip(&mut self, at: usize, bit: u8) {
-        self.reach(at + 1);
+        self.grow_to(at + 1);
         self.bytes[at] ^= bit;
     }
 
     /// Makes `bytes` and the file at least `end` bytes long, by padding with zeros.
-    fn reach(&mut self, end: usize) {
+    fn grow_to(&mut self, end: usize) {
         if self.bytes.len() < end {
             self.bytes.resize(end, 0);
         }

@@ -13,7 +13,7 @@ use std::rc::{Rc, Weak};
 
 use quorate_wal::disk::Disk;
 
-use crate::disk::inode::{Change, Inode, Outcome, SECTOR, sectors};
+use crate::disk::inode::{Change, Inode, CrashEffect, SECTOR, sectors};
 use crate::rng::Rng;
 
 /// A handle of a simulated disk. Clones refer to the same disk.
@@ -24,7 +24,7 @@ pub struct SimDisk(Rc<RefCell<State>>);
 #[derive(Clone, Debug)]
 pub struct SimFile {
     inode: usize,
-    life: u64,
+    generation: u64,
     /// The lock is released when the last clone of this value is dropped.
     _lock: Option<Rc<()>>,
 }
@@ -66,7 +66,7 @@ struct State {
     pending_names: Vec<(String, NameChange)>,
     locks: BTreeMap<String, Weak<()>>,
     /// The number of crashes of the disk so far. It is used to reject file handles that were opened before the last crash.
-    life: u64,
+    generation: u64,
     operations: u64,
     operations_left: Option<u64>,
     stopped: bool,
@@ -93,7 +93,7 @@ impl SimDisk {
             durable_names: BTreeMap::new(),
             pending_names: Vec::new(),
             locks: BTreeMap::new(),
-            life: 0,
+            generation: 0,
             operations: 0,
             operations_left: None,
             stopped: false,
@@ -114,17 +114,17 @@ impl SimDisk {
 
     /// Simulates a power loss. Each unsynced write or change of a file name is kept or lost independently. Writes may be torn at sector boundaries.
     pub fn crash(&self) {
-        self.0.borrow_mut().crash(Outcome::Chance);
+        self.0.borrow_mut().crash(CrashEffect::Random);
     }
 
     /// Simulates a power loss that undoes all unsynced changes: writes, and the creation, renaming and removal of files.
     pub fn crash_losing_all(&self) {
-        self.0.borrow_mut().crash(Outcome::Lost);
+        self.0.borrow_mut().crash(CrashEffect::Lost);
     }
 
     /// A loss of power just after everything has reached the disk.
     pub fn crash_keeping_all(&self) {
-        self.0.borrow_mut().crash(Outcome::Kept);
+        self.0.borrow_mut().crash(CrashEffect::Kept);
     }
 
     /// Allows `operations` more changes and syncs. After them every call fails with an error that [`is_stop`] recognizes, until the next
@@ -156,13 +156,13 @@ impl SimDisk {
     }
 
     /// Whether any fault may still occur.
-    pub fn is_troubled(&self) -> bool {
+    pub fn has_faults(&self) -> bool {
         let state = self.0.borrow();
         !state.due.is_empty() || state.rates.values().any(|rate| *rate > 0)
     }
 
     /// Bit rot: flips one stored bit of one file. Returns false if all files are empty.
-    pub fn rot(&self, rng: &mut Rng) -> bool {
+    pub fn flip_random_bit(&self, rng: &mut Rng) -> bool {
         let mut state = self.0.borrow_mut();
         let inodes: Vec<usize> = state.names.values().copied().collect();
         let full: Vec<usize> =
@@ -172,7 +172,7 @@ impl SimDisk {
         let durable = state.inodes[*inode].on_disk();
         let from = below(rng, durable.len());
         let at = durable.next_not_zero(from).unwrap_or(from);
-        state.inodes[*inode].rot(at, 1 << rng.below(8));
+        state.inodes[*inode].flip_random_bit(at, 1 << rng.below(8));
         true
     }
 
@@ -193,7 +193,7 @@ impl SimDisk {
     }
 
     /// Replaces the contents of a file durably, bypassing fault injection. Tests use this to damage a file, or to copy it from another disk.
-    pub fn plant(&self, name: &str, bytes: &[u8]) {
+    pub fn overwrite(&self, name: &str, bytes: &[u8]) {
         let mut state = self.0.borrow_mut();
         let inode = state.inodes.len();
         state.inodes.push(Inode::durable(bytes));
@@ -202,7 +202,7 @@ impl SimDisk {
     }
 
     /// Removes a file durably, without faults.
-    pub fn uproot(&self, name: &str) {
+    pub fn delete(&self, name: &str) {
         let mut state = self.0.borrow_mut();
         state.names.remove(name);
         state.durable_names.remove(name);
@@ -230,7 +230,7 @@ impl Disk for SimDisk {
     fn create(&self, name: &str) -> io::Result<SimFile> {
         let mut state = self.0.borrow_mut();
         state.change()?;
-        state.check_room()?;
+        state.check_space()?;
         state.create(name)
     }
 
@@ -238,13 +238,13 @@ impl Disk for SimDisk {
         let mut state = self.0.borrow_mut();
         state.check_file(file)?;
         state.check_running()?;
-        if state.faulty(Fault::ReadError) {
+        if state.should_fail(Fault::ReadError) {
             return Err(failure());
         }
         let current = state.inodes[file.inode].current();
         let from = position(offset)?.min(current.len());
         let got = buffer.len().min(current.len() - from);
-        let from = state.aim(file.inode, from, got);
+        let from = state.read_offset(file.inode, from, got);
         state.inodes[file.inode].current().read(from, &mut buffer[..got]);
         Ok(got)
     }
@@ -255,10 +255,10 @@ impl Disk for SimDisk {
         state.change()?;
         let offset = position(offset)?;
         if offset + bytes.len() > state.inodes[file.inode].current().len() {
-            state.check_room()?;
+            state.check_space()?;
         }
-        let broken = state.faulty(Fault::WriteError);
-        let short = !bytes.is_empty() && state.faulty(Fault::ShortWrite);
+        let broken = state.should_fail(Fault::WriteError);
+        let short = !bytes.is_empty() && state.should_fail(Fault::ShortWrite);
         let (offset, bytes) = state.distort(file.inode, offset, bytes);
         if broken {
             for (at, chunk) in sectors(offset, &bytes) {
@@ -282,7 +282,7 @@ impl Disk for SimDisk {
         let mut state = self.0.borrow_mut();
         state.check_file(file)?;
         state.change()?;
-        state.check_room()?;
+        state.check_space()?;
         let len = position(len)?.max(state.inodes[file.inode].current().len());
         state.inodes[file.inode].apply(Change::Len(len));
         Ok(())
@@ -307,11 +307,11 @@ impl Disk for SimDisk {
         let mut state = self.0.borrow_mut();
         state.check_file(file)?;
         state.step()?;
-        if state.faulty(Fault::SyncError) {
+        if state.should_fail(Fault::SyncError) {
             state.inodes[file.inode].forget();
             return Err(failure());
         }
-        if state.faulty(Fault::SyncLie) {
+        if state.should_fail(Fault::SyncLie) {
             state.inodes[file.inode].forget();
         }
         state.inodes[file.inode].sync();
@@ -321,7 +321,7 @@ impl Disk for SimDisk {
     fn sync_dir(&self, name: &str) -> io::Result<()> {
         let mut state = self.0.borrow_mut();
         state.step()?;
-        if state.faulty(Fault::SyncError) {
+        if state.should_fail(Fault::SyncError) {
             return Err(failure());
         }
         let pending = std::mem::take(&mut state.pending_names);
@@ -365,7 +365,7 @@ impl Disk for SimDisk {
     fn lock(&self, name: &str) -> io::Result<SimFile> {
         let mut state = self.0.borrow_mut();
         state.check_running()?;
-        if state.faulty(Fault::ReadOnly) {
+        if state.should_fail(Fault::ReadOnly) {
             return Err(io::ErrorKind::ReadOnlyFilesystem.into());
         }
         if state.locks.get(name).is_some_and(|lock| lock.upgrade().is_some()) {
@@ -383,9 +383,9 @@ impl Disk for SimDisk {
 }
 
 impl State {
-    fn crash(&mut self, outcome: Outcome) {
+    fn crash(&mut self, outcome: CrashEffect) {
         for (_, change) in std::mem::take(&mut self.pending_names) {
-            if outcome == Outcome::Kept || (outcome == Outcome::Chance && self.rng.chance(500)) {
+            if outcome == CrashEffect::Kept || (outcome == CrashEffect::Random && self.rng.chance(500)) {
                 change.apply(&mut self.durable_names);
             }
         }
@@ -394,7 +394,7 @@ impl State {
             inode.crash(outcome, &mut self.rng);
         }
         self.locks.clear();
-        self.life += 1;
+        self.generation += 1;
         self.operations_left = None;
         self.stopped = false;
     }
@@ -402,7 +402,7 @@ impl State {
     /// Counts an operation that modifies the disk. Fails if the file system is read-only or the disk has stopped.
     fn change(&mut self) -> io::Result<()> {
         self.check_running()?;
-        if self.faulty(Fault::ReadOnly) {
+        if self.should_fail(Fault::ReadOnly) {
             return Err(io::ErrorKind::ReadOnlyFilesystem.into());
         }
         self.step()
@@ -426,12 +426,12 @@ impl State {
         if self.stopped { Err(io::Error::other(STOPPED)) } else { Ok(()) }
     }
 
-    fn check_room(&mut self) -> io::Result<()> {
-        if self.faulty(Fault::Full) { Err(io::ErrorKind::StorageFull.into()) } else { Ok(()) }
+    fn check_space(&mut self) -> io::Result<()> {
+        if self.should_fail(Fault::Full) { Err(io::ErrorKind::StorageFull.into()) } else { Ok(()) }
     }
 
     fn check_file(&self, file: &SimFile) -> io::Result<()> {
-        if file.life == self.life {
+        if file.generation == self.generation {
             Ok(())
         } else {
             Err(io::Error::other("a file that was opened before the crash"))
@@ -439,7 +439,7 @@ impl State {
     }
 
     /// Decides whether to inject `fault` into the current disk operation.
-    fn faulty(&mut self, fault: Fault) -> bool {
+    fn should_fail(&mut self, fault: Fault) -> bool {
         if self.due.is_empty() && self.rates.is_empty() {
             return false;
         }
@@ -467,9 +467,9 @@ impl State {
 
     /// The offset at which a read really starts: `from`, or a random sector if the fault `MisdirectRead` occurs. The fault is
     /// possible only if the file is at least one sector longer than the read.
-    fn aim(&mut self, inode: usize, from: usize, len: usize) -> usize {
+    fn read_offset(&mut self, inode: usize, from: usize, len: usize) -> usize {
         let places = (self.inodes[inode].current().len() - len) / SECTOR;
-        if len > 0 && places > 0 && self.faulty(Fault::MisdirectRead) {
+        if len > 0 && places > 0 && self.should_fail(Fault::MisdirectRead) {
             return below(&mut self.rng, places + 1) * SECTOR;
         }
         from
@@ -478,13 +478,13 @@ impl State {
     /// Returns the offset and the bytes that a write really stores. An injected fault may flip a bit or change the offset.
     fn distort(&mut self, inode: usize, mut offset: usize, bytes: &[u8]) -> (usize, Vec<u8>) {
         let mut bytes = bytes.to_vec();
-        if self.faulty(Fault::BitFlip) && !bytes.is_empty() {
+        if self.should_fail(Fault::BitFlip) && !bytes.is_empty() {
             let at = below(&mut self.rng, bytes.len());
             bytes[at] ^= 1 << self.rng.below(8);
         }
-        if self.faulty(Fault::Misdirect) {
-            let room = (self.inodes[inode].current().len().saturating_sub(bytes.len()) / SECTOR).max(1);
-            offset = below(&mut self.rng, room) * SECTOR;
+        if self.should_fail(Fault::Misdirect) {
+            let sector_count = (self.inodes[inode].current().len().saturating_sub(bytes.len()) / SECTOR).max(1);
+            offset = below(&mut self.rng, sector_count) * SECTOR;
         }
         (offset, bytes)
     }
@@ -505,7 +505,7 @@ impl State {
     }
 
     fn file(&self, inode: usize) -> SimFile {
-        SimFile { inode, life: self.life, _lock: None }
+        SimFile { inode, generation: self.generation, _lock: None }
     }
 
     fn inode_of(&self, name: &str) -> io::Result<usize> {
@@ -527,16 +527,16 @@ impl NameChange {
                 names.insert(name.clone(), *inode);
             }
             NameChange::Rename { from, to, inode } => {
-                take_away(names, from, *inode);
+                remove_name(names, from, *inode);
                 names.insert(to.clone(), *inode);
             }
-            NameChange::Remove { name, inode } => take_away(names, name, *inode),
+            NameChange::Remove { name, inode } => remove_name(names, name, *inode),
         }
     }
 }
 
 /// Removes `name` from the table of file names, but only if the name still refers to `inode`.
-fn take_away(names: &mut BTreeMap<String, usize>, name: &str, inode: usize) {
+fn remove_name(names: &mut BTreeMap<String, usize>, name: &str, inode: usize) {
     if names.get(name) == Some(&inode) {
         names.remove(name);
     }

@@ -8,7 +8,7 @@ pub enum Class {
     /// One process dies; the operating system keeps its unsynced writes.
     Kill,
     /// A node is down for more than five election timeouts.
-    Absence,
+    Outage,
     /// The leader's machine has a power failure.
     PowerLossOfLeader,
     /// All nodes lose their power at once.
@@ -28,9 +28,9 @@ pub enum Class {
     /// Either all messages from the leader or all messages to the leader are lost.
     OneWayIsolationOfLeader,
     /// Responses reach the leader late, when another node may already be the leader.
-    LateAnswers,
+    LateResponses,
     /// The leader is isolated and appends many entries, while the other nodes commit fewer entries and compact their logs.
-    ForeignLog,
+    DivergentLog,
     /// The nodes are split into two groups, and only one node is connected to both.
     Bridge,
     /// Only the links to and from one follower work. With more than three voters, the leader loses its quorum. Only that follower can then still
@@ -97,15 +97,15 @@ pub enum Class {
     /// An operator changes the members: a new node, a promotion, a removal.
     Members,
     /// Some nodes lose power, and entries or a snapshot on their disks are damaged. Another node always keeps an intact copy.
-    Losses,
+    Corruption,
     /// One node is put back to an older copy of its disk, as after a restored snapshot of a virtual machine.
-    OlderCopy,
+    DiskRollback,
     /// A second process of a node starts on a copy of its disk.
     SecondProcess,
     /// Tests leases for stale reads: the leader is isolated and receives reads, while the other nodes elect a new leader as early as possible.
-    Ambush,
+    LeaseAttack,
     /// Forged messages, which no correct node would send, are sent in the name of one member.
-    Hostile,
+    Forgery,
 }
 
 /// All classes of fault that the simulator can schedule.
@@ -121,7 +121,7 @@ pub const CLASSES: [Class; 51] = [
     Class::IsolationOfLeader,
     Class::OneWayCut,
     Class::OneWayIsolationOfLeader,
-    Class::LateAnswers,
+    Class::LateResponses,
     Class::Bridge,
     Class::QuorumLoss,
     Class::Chain,
@@ -153,12 +153,12 @@ pub const CLASSES: [Class; 51] = [
     Class::Wipe,
     Class::Transfer,
     Class::Members,
-    Class::Losses,
-    Class::Ambush,
-    Class::Hostile,
-    Class::Absence,
-    Class::OlderCopy,
-    Class::ForeignLog,
+    Class::Corruption,
+    Class::LeaseAttack,
+    Class::Forgery,
+    Class::Outage,
+    Class::DiskRollback,
+    Class::DivergentLog,
     Class::SecondProcess,
     Class::FalseRefusal,
 ];
@@ -169,7 +169,7 @@ impl Class {
         match self {
             Class::PowerLoss => "power loss",
             Class::Kill => "kill",
-            Class::Absence => "long absence",
+            Class::Outage => "long absence",
             Class::PowerLossOfLeader => "power loss of the leader",
             Class::PowerLossOfAll => "power loss of all",
             Class::KillOfAll => "kill of all",
@@ -179,8 +179,8 @@ impl Class {
             Class::IsolationOfLeader => "isolation of the leader",
             Class::OneWayCut => "one-way cut",
             Class::OneWayIsolationOfLeader => "one-way isolation of the leader",
-            Class::LateAnswers => "late answers to a leader that is not heard",
-            Class::ForeignLog => "long log of a leader that is cut off",
+            Class::LateResponses => "late answers to a leader that is not heard",
+            Class::DivergentLog => "long log of a leader that is cut off",
             Class::Bridge => "bridge",
             Class::QuorumLoss => "shape: quorum loss",
             Class::Chain => "shape: chain",
@@ -213,11 +213,11 @@ impl Class {
             Class::Wipe => "wipe of a node",
             Class::Transfer => "transfer of the leadership",
             Class::Members => "change of the members",
-            Class::Losses => "disks lose what others hold",
-            Class::Ambush => "ambush of a leader with a lease",
-            Class::Hostile => "hostile messages from one member",
+            Class::Corruption => "disks lose what others hold",
+            Class::LeaseAttack => "ambush of a leader with a lease",
+            Class::Forgery => "hostile messages from one member",
             Class::SecondProcess => "copy of a disk for a second process",
-            Class::OlderCopy => "copy of a disk that may be put back",
+            Class::DiskRollback => "copy of a disk that may be put back",
         }
     }
 

@@ -6,92 +6,92 @@ use std::collections::BTreeMap;
 use quorate_raft::stored::Stored;
 use quorate_raft::types::{EntryId, Index, NodeId};
 
-use super::Faults;
+use super::FaultInjector;
 use crate::disk::SimDisk;
-use crate::disk::corruption::ROTS;
+use crate::disk::corruption::CORRUPTIONS;
 use crate::node::storage;
-use crate::node::{Member, Store};
+use crate::node::{SimNode, DiskState};
 use crate::rng::Rng;
-use crate::world::env::Scene;
+use crate::world::env::Env;
 use crate::world::event::Event;
 
-impl Faults {
+impl FaultInjector {
     /// Cuts the power of some nodes and damages entries or a snapshot on their disks. Returns true if any data was damaged.
-    pub(super) fn lose(&mut self, scene: &mut Scene, members: &mut BTreeMap<NodeId, Member>) -> bool {
-        let early = scene.now_us < scene.profile.faults.damage_from_us;
-        let sound = members.values().all(|member| member.store() == Store::Sound && !member.is_retired());
-        if early || scene.members_change || !sound || members.len() < 2 {
+    pub(super) fn corrupt(&mut self, env: &mut Env, members: &mut BTreeMap<NodeId, SimNode>) -> bool {
+        let early = env.now_us < env.profile.faults.damage_from_us;
+        let all_healthy = members.values().all(|member| member.disk_state() == DiskState::Healthy && !member.is_retired());
+        if early || env.members_change || !all_healthy || members.len() < 2 {
             return false;
         }
-        let victims: Vec<NodeId> = scene.nodes.iter().copied().filter(|_| self.rng.chance(500)).collect();
+        let victims: Vec<NodeId> = env.nodes.iter().copied().filter(|_| self.rng.chance(500)).collect();
         for node in &victims {
-            self.crash(scene, members, *node, true);
+            self.crash(env, members, *node, true);
             let down_us = self.rng.below(2 * crate::runner::profile::SECOND_US);
-            scene.after(down_us, Event::Restart(*node));
+            env.after(down_us, Event::Restart(*node));
         }
-        let Some(mut copies) = Copies::count(scene, members) else { return false };
+        let Some(mut copies) = ReplicaCounts::count(env, members) else { return false };
         if self.rng.chance(250) {
-            return self.lose_snapshot(scene, members, &victims);
+            return self.corrupt_snapshot(env, members, &victims);
         }
         let per_mille = *self.rng.pick(&[50, 300, 1000]).expect("there are strengths");
-        let mut struck = false;
+        let mut injected = false;
         for node in victims {
             let member = members.get_mut(&node).expect("victims are members");
-            let lost = self.lose_entries(scene, member, &mut copies, per_mille);
-            struck |= lost > 0;
+            let lost = self.corrupt_entries(env, member, &mut copies, per_mille);
+            injected |= lost > 0;
         }
-        struck
+        injected
     }
 
     /// Damages random entries on one node's disk, but only entries with an intact copy on another node. Returns the number of damaged entries.
-    fn lose_entries(
+    fn corrupt_entries(
         &mut self,
-        scene: &Scene,
-        member: &mut Member,
-        copies: &mut Copies,
+        env: &Env,
+        member: &mut SimNode,
+        copies: &mut ReplicaCounts,
         per_mille: u64,
     ) -> usize {
-        let Some(before) = look(scene, member, member.disk()) else { return 0 };
+        let Some(before) = recoverable_state(env, member, member.disk()) else { return 0 };
         let mut candidates: Vec<EntryId> = storage::ids_of(&before);
         candidates.retain(|_| self.rng.chance(per_mille));
         let mut found = before;
-        for id in candidates.into_iter().take(MAX_LOSSES) {
-            let rot = *self.rng.pick(&ROTS).expect("there are ways");
+        for id in candidates.into_iter().take(MAX_CORRUPT_ENTRIES) {
+            let corruption = *self.rng.pick(&CORRUPTIONS).expect("there are ways");
             let changed = member.disk().fork(Rng::new(self.rng.next_u64()));
-            let Some(name) = rot.strike(&changed, id, &mut self.rng) else { continue };
+            let Some(name) = corruption.inject(&changed, id, &mut self.rng) else { continue };
             // Damage to a sector may hit other entries too, or look like an incomplete last write. So try the damage on a copy of the disk first.
             // Damage the real disk only if the log on the copy can still identify all lost entries.
-            let Some(after) = look(scene, member, &changed) else { continue };
-            let is_told = after.last == found.last
+            let Some(after) = recoverable_state(env, member, &changed) else { continue };
+            let is_identified = after.last == found.last
                 && after.hard_state == found.hard_state
                 && after.snapshot_lost.is_none()
                 && found.damaged.iter().all(|id| after.damaged.contains(id));
             let fresh: Vec<EntryId> =
                 after.damaged.iter().copied().filter(|id| !found.damaged.contains(id)).collect();
-            if !is_told || !copies.can_lose(&fresh) {
+            if !is_identified || !copies.can_lose(&fresh) {
                 continue;
             }
-            copies.lose(&fresh);
-            member.disk().plant(&name, &changed.contents(&name).expect("it was changed"));
+            copies.corrupt(&fresh);
+            member.disk().overwrite(&name, &changed.contents(&name).expect("it was changed"));
             found = after;
         }
         if !found.damaged.is_empty() {
-            member.note_damage(Store::Repairing);
+            member.record_damage(DiskState::Repairing);
         }
         found.damaged.len()
     }
 
     /// Flips a bit in the newest snapshot of one node in `victims`. Returns true if a snapshot was damaged.
-    fn lose_snapshot(
+    fn corrupt_snapshot(
         &mut self,
-        scene: &Scene,
-        members: &mut BTreeMap<NodeId, Member>,
+        env: &Env,
+        members: &mut BTreeMap<NodeId, SimNode>,
         victims: &[NodeId],
     ) -> bool {
         let Some(member) = self.rng.pick(victims).and_then(|node| members.get_mut(node)) else {
             return false;
         };
-        let Some(before) = look(scene, member, member.disk()) else { return false };
+        let Some(before) = recoverable_state(env, member, member.disk()) else { return false };
         let names = member.disk().names();
         let Some(name) = names.iter().rev().find(|name| name.starts_with("snapshot/")) else { return false };
         let mut bytes = member.disk().contents(name).unwrap_or_default();
@@ -101,29 +101,29 @@ impl Faults {
         let at = usize::try_from(self.rng.below(bytes.len() as u64)).expect("a snapshot is small");
         bytes[at] ^= 1 << self.rng.below(8);
         let changed = member.disk().fork(Rng::new(self.rng.next_u64()));
-        changed.plant(name, &bytes);
-        if look(scene, member, &changed).is_none() {
+        changed.overwrite(name, &bytes);
+        if recoverable_state(env, member, &changed).is_none() {
             return false;
         }
-        member.disk().plant(name, &bytes);
-        member.note_damage(Store::Repairing);
+        member.disk().overwrite(name, &bytes);
+        member.record_damage(DiskState::Repairing);
         true
     }
 }
 
 /// How many intact copies there are of each entry.
-struct Copies {
+struct ReplicaCounts {
     logs: BTreeMap<EntryId, usize>,
     /// The last compacted index of each node. The node's snapshot counts as a copy of all entries up to that index.
     bases: Vec<Index>,
 }
 
-impl Copies {
+impl ReplicaCounts {
     /// Counts on how many nodes each entry is stored. Precondition: all disks are intact. Returns `None` if a disk cannot be read.
-    fn count(scene: &Scene, members: &BTreeMap<NodeId, Member>) -> Option<Copies> {
-        let mut copies = Copies { logs: BTreeMap::new(), bases: Vec::new() };
+    fn count(env: &Env, members: &BTreeMap<NodeId, SimNode>) -> Option<ReplicaCounts> {
+        let mut copies = ReplicaCounts { logs: BTreeMap::new(), bases: Vec::new() };
         for member in members.values() {
-            let stored = look(scene, member, member.disk())?;
+            let stored = recoverable_state(env, member, member.disk())?;
             for id in storage::ids_of(&stored) {
                 *copies.logs.entry(id).or_default() += 1;
             }
@@ -139,7 +139,7 @@ impl Copies {
         })
     }
 
-    fn lose(&mut self, ids: &[EntryId]) {
+    fn corrupt(&mut self, ids: &[EntryId]) {
         for id in ids {
             *self.logs.get_mut(id).expect("what is lost was counted") -= 1;
         }
@@ -147,15 +147,15 @@ impl Copies {
 }
 
 /// The state that the node would recover from `disk` after a power loss that drops all unsynced data.
-fn look(scene: &Scene, member: &Member, disk: &SimDisk) -> Option<Stored> {
+fn recoverable_state(env: &Env, member: &SimNode, disk: &SimDisk) -> Option<Stored> {
     let fork = disk.fork(Rng::new(1));
     fork.heal();
     fork.crash_losing_all();
-    let voters = if scene.voters.contains(&member.node()) { scene.voters.as_slice() } else { &[] };
-    let limits = &scene.profile.limits;
+    let voters = if env.voters.contains(&member.node()) { env.voters.as_slice() } else { &[] };
+    let limits = &env.profile.limits;
     let (_, stored, _) = storage::open(&fork, voters, limits.max_window_bytes, limits.segment_bytes).ok()?;
     Some(stored)
 }
 
 /// The maximum number of entries that one fault tries to damage on a disk. It is small because each attempt copies the disk.
-const MAX_LOSSES: usize = 12;
+const MAX_CORRUPT_ENTRIES: usize = 12;

@@ -21,24 +21,24 @@ use quorate_replica::request::{CommandEnvelope, CommandKind, RequestId};
 use quorate_replica::wire;
 use quorate_replica::wire::{ForwardResponse, PeerMessage};
 
-use crate::node::process::MADE_UP_ROUND;
-use crate::node::{Member, Store};
+use crate::node::process::FORGED_ROUND;
+use crate::node::{SimNode, DiskState};
 use crate::rng::Rng;
-use crate::world::env::Scene;
+use crate::world::env::Env;
 use crate::world::event::Event;
 
 /// Sends a burst of forged messages from the hostile member to all other nodes. The first call in a run chooses the hostile member.
-pub(crate) fn speak(
-    scene: &mut Scene,
-    members: &BTreeMap<NodeId, Member>,
+pub(crate) fn send_burst(
+    env: &mut Env,
+    members: &BTreeMap<NodeId, SimNode>,
     anyone: NodeId,
     rng: &mut Rng,
 ) -> bool {
-    let from = *scene.hostile.get_or_insert(anyone);
-    let Some((life, cluster)) = members.get(&from).and_then(Member::shown) else { return false };
-    let others: Vec<NodeId> = scene.nodes.iter().copied().filter(|node| *node != from).collect();
+    let from = *env.impersonated.get_or_insert(anyone);
+    let Some((pid, cluster)) = members.get(&from).and_then(SimNode::process_identity) else { return false };
+    let others: Vec<NodeId> = env.nodes.iter().copied().filter(|node| *node != from).collect();
     for to in &others {
-        let Some(status) = members.get(to).and_then(Member::status) else { continue };
+        let Some(status) = members.get(to).and_then(SimNode::status) else { continue };
         for _ in 0..rng.between(1, 8) {
             let (kind, body) = if rng.chance(50) {
                 let len = rng.below(40);
@@ -47,28 +47,23 @@ pub(crate) fn speak(
                     (0..len).map(|_| rng.next_u64().to_le_bytes()[0]).collect(),
                 )
             } else {
-                wire::encode(&lie(
-                    rng,
-                    from,
-                    &status,
-                    !status.rolled_back && members[to].store() == Store::Sound,
-                ))
+                wire::encode(&forge(rng, from, &status, !status.rolled_back && members[to].disk_state() == DiskState::Healthy))
             };
-            let at_us = scene.now_us + rng.below(1_000);
-            scene.at(at_us, Event::Arrive { from: life, to: *to, kind, body, sent_us: at_us, cluster });
+            let at_us = env.now_us + rng.below(1_000);
+            env.at(at_us, Event::Deliver { from: pid, to: *to, kind, body, sent_us: at_us, cluster });
         }
     }
     !others.is_empty()
 }
 
 /// A random forged message for a receiver with the given `status`.
-fn lie(rng: &mut Rng, from: NodeId, status: &Status, is_whole: bool) -> PeerMessage {
+fn forge(rng: &mut Rng, from: NodeId, status: &Status, is_whole: bool) -> PeerMessage {
     let ticket = Ticket(rng.next_u64());
     let last = status.last;
     let odd = [0, 1, last.index.0, last.index.0 + 1, 1 << 32, 1 << 62];
     let number = *rng.pick(&odd).expect("the list is not empty");
     match rng.below(17) {
-        0..4 => raft(from, status, status.term.0, leaders_lie(rng, last)),
+        0..4 => raft(from, status, status.term.0, forged_append(rng, last)),
         4 => raft(from, status, (1 << 61) + 1 + rng.below(1 << 61), any(rng, last)),
         // This request only raises the receiver's term: the candidate claims an empty log, so it cannot win.
         5 => {
@@ -80,7 +75,7 @@ fn lie(rng: &mut Rng, from: NodeId, status: &Status, is_whole: bool) -> PeerMess
             raft(from, status, status.term.0 + 1 + rng.below(1 << 30), request)
         }
         6 => raft(from, status, status.term.0, Message::AppendResponse { matched: Index(1 << 61) }),
-        7 => raft(from, status, status.term.0, answer(MADE_UP_ROUND)),
+        7 => raft(from, status, status.term.0, heartbeat_response(FORGED_ROUND)),
         8 | 9 => PeerMessage::Forward { proposals: vec![(ticket, internal_command(rng), rng.chance(500))] },
         // Falsely claim that the receiver acknowledged an entry that it lacks. If it believed that, it would assume data loss and stop voting.
         // A receiver that is behind cannot check the claim, and Raft has no defence against a lie about who leads.
@@ -129,7 +124,7 @@ fn raft(from: NodeId, status: &Status, term: u64, message: Message) -> PeerMessa
 }
 
 /// An append that no correct leader sends: `prev` matches the receiver's log, but the indices, terms or timestamps are out of order.
-fn leaders_lie(rng: &mut Rng, last: EntryId) -> Message {
+fn forged_append(rng: &mut Rng, last: EntryId) -> Message {
     let at = |term: u64, index: u64, timestamp_ms| Entry {
         id: EntryId::new(term, index),
         timestamp_ms,
@@ -166,7 +161,7 @@ fn any(rng: &mut Rng, last: EntryId) -> Message {
     }
 }
 
-fn answer(round: u64) -> Message {
+fn heartbeat_response(round: u64) -> Message {
     Message::HeartbeatResponse {
         round,
         health: PeerHealth::default(),

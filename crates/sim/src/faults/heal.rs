@@ -6,13 +6,13 @@ use quorate_raft::types::NodeId;
 
 use crate::check::Violation;
 use crate::disk::Fault;
-use crate::node::{Member, Store};
+use crate::node::{SimNode, DiskState};
 use crate::rng::Rng;
-use crate::world::env::Scene;
+use crate::world::env::Env;
 
 /// The kinds of permanent fault that a node can have.
 #[derive(Copy, Clone, PartialEq, Eq, Debug)]
-enum Broken {
+enum PermanentFault {
     /// The node is down.
     Dead,
     /// The node runs, but can neither send nor receive messages.
@@ -29,19 +29,19 @@ enum Broken {
     Full,
 }
 
-const ALL: [Broken; 7] =
-    [Broken::Dead, Broken::CutOff, Broken::Deaf, Broken::Mute, Broken::Frozen, Broken::Stuck, Broken::Full];
+const ALL: [PermanentFault; 7] =
+    [PermanentFault::Dead, PermanentFault::CutOff, PermanentFault::Deaf, PermanentFault::Mute, PermanentFault::Frozen, PermanentFault::Stuck, PermanentFault::Full];
 
-impl Broken {
+impl PermanentFault {
     fn name(self) -> &'static str {
         match self {
-            Broken::Dead => "left broken: dead",
-            Broken::CutOff => "left broken: cut off",
-            Broken::Deaf => "left broken: hears nothing",
-            Broken::Mute => "left broken: is not heard",
-            Broken::Frozen => "left broken: frozen",
-            Broken::Stuck => "left broken: disk stuck",
-            Broken::Full => "left broken: disk full",
+            PermanentFault::Dead => "left broken: dead",
+            PermanentFault::CutOff => "left broken: cut off",
+            PermanentFault::Deaf => "left broken: hears nothing",
+            PermanentFault::Mute => "left broken: is not heard",
+            PermanentFault::Frozen => "left broken: frozen",
+            PermanentFault::Stuck => "left broken: disk stuck",
+            PermanentFault::Full => "left broken: disk full",
         }
     }
 }
@@ -51,71 +51,71 @@ impl Broken {
 /// # Errors
 /// When a healed node cannot start from its disk.
 pub(crate) fn heal(
-    scene: &mut Scene,
-    members: &mut BTreeMap<NodeId, Member>,
+    env: &mut Env,
+    members: &mut BTreeMap<NodeId, SimNode>,
     mut rng: Rng,
 ) -> Result<Vec<NodeId>, Violation> {
-    scene.end_faults();
-    let quorum = scene.nodes.len() / 2 + 1;
+    env.end_faults();
+    let quorum = env.nodes.len() / 2 + 1;
     let comes_back =
-        |member: &Member| matches!(member.store(), Store::Sound | Store::Repairing | Store::Wiped);
-    let mut core: Vec<NodeId> =
+        |member: &SimNode| matches!(member.disk_state(), DiskState::Healthy | DiskState::Repairing | DiskState::Wiped);
+    let mut healed: Vec<NodeId> =
         members.iter().filter(|(_, member)| comes_back(member)).map(|(node, _)| *node).collect();
-    assert!(core.len() >= quorum, "damage leaves a quorum of sound disks");
+    assert!(healed.len() >= quorum, "damage leaves a quorum of sound disks");
     // Heal all nodes after a membership change, because the quorum might need any of them. Also heal all nodes during a repair,
     // because any of them may hold the only copy of a lost entry.
     // A bootstrap needs all initial members, and a wiped node needs a quorum without it.
     let repairing = members
         .values()
-        .any(|member| matches!(member.store(), Store::Repairing | Store::Wiped) || !member.has_run());
-    let all = rng.chance(500) || scene.members_change || repairing;
-    while !all && core.len() > quorum {
-        let one = *rng.pick(&core).expect("a core has members");
-        core.retain(|node| *node != one);
+        .any(|member| matches!(member.disk_state(), DiskState::Repairing | DiskState::Wiped) || !member.has_run());
+    let all = rng.chance(500) || env.members_change || repairing;
+    while !all && healed.len() > quorum {
+        let one = *rng.pick(&healed).expect("a core has members");
+        healed.retain(|node| *node != one);
     }
-    let whole = core.len() == scene.nodes.len();
-    scene.count(if whole { "healed: all" } else { "healed: only a quorum" });
-    scene.announce("world", || format!("is healed but for all outside of {core:?}"));
+    let whole = healed.len() == env.nodes.len();
+    env.count(if whole { "healed: all" } else { "healed: only a quorum" });
+    env.log_world("world", || format!("is healed but for all outside of {healed:?}"));
     for (node, member) in members.iter_mut() {
-        if core.contains(node) {
+        if healed.contains(node) {
             member.heal();
-            member.start(scene)?;
+            member.start(env)?;
         } else {
-            let broken = *rng.pick(&ALL).expect("there are ways to be broken");
-            scene.mark(*node, || format!("stays broken: {broken:?}"));
-            scene.count(broken.name());
-            leave(scene, *node, member, broken);
+            let fault = *rng.pick(&ALL).expect("there are ways to be broken");
+            env.log_node(*node, || format!("stays broken: {fault:?}"));
+            env.count(fault.name());
+            break_permanently(env, *node, member, fault);
         }
     }
-    Ok(core)
+    Ok(healed)
 }
 
-fn leave(scene: &mut Scene, node: NodeId, member: &mut Member, broken: Broken) {
-    match broken {
-        Broken::Dead => member.retire(scene),
-        Broken::CutOff => isolate(scene, node, true, true),
-        Broken::Deaf => isolate(scene, node, false, true),
-        Broken::Mute => isolate(scene, node, true, false),
-        Broken::Frozen => member.pause(FOR_EVER_US),
-        Broken::Stuck => member.stall_disk(FOR_EVER_US),
-        Broken::Full => member.disk().set_rate(Fault::Full, 1000),
+fn break_permanently(env: &mut Env, node: NodeId, member: &mut SimNode, fault: PermanentFault) {
+    match fault {
+        PermanentFault::Dead => member.retire(env),
+        PermanentFault::CutOff => isolate(env, node, true, true),
+        PermanentFault::Deaf => isolate(env, node, false, true),
+        PermanentFault::Mute => isolate(env, node, true, false),
+        PermanentFault::Frozen => member.pause(FOREVER_US),
+        PermanentFault::Stuck => member.stall_disk(FOREVER_US),
+        PermanentFault::Full => member.disk().set_rate(Fault::Full, 1000),
     }
 }
 
 /// Cuts the outgoing links of a node, its incoming links, or both.
-pub fn isolate(scene: &mut Scene, node: NodeId, outward: bool, inward: bool) {
-    for other in scene.nodes.clone() {
+pub fn isolate(env: &mut Env, node: NodeId, outward: bool, inward: bool) {
+    for other in env.nodes.clone() {
         if other == node {
             continue;
         }
         if outward {
-            scene.network.cut(node, other);
+            env.network.cut(node, other);
         }
         if inward {
-            scene.network.cut(other, node);
+            env.network.cut(other, node);
         }
     }
 }
 
 /// A time after the end of every run, in microseconds.
-const FOR_EVER_US: u64 = u64::MAX / 2;
+const FOREVER_US: u64 = u64::MAX / 2;

@@ -11,15 +11,15 @@ use quorate_raft::types::NodeId;
 use quorate_replica::admin::AdminRequest;
 
 use crate::node::clock::TICK_US;
-use crate::node::{Member, WALL_START_MS};
+use crate::node::{SimNode, WALL_START_MS};
 use crate::rng::Rng;
-use crate::workload::probes::Scouts;
-use crate::world::env::Scene;
+use crate::workload::probes::Probes;
+use crate::world::env::Env;
 use crate::world::event::Event;
 
 /// A condition that could make an isolated leader's lease outlast the promises of its voters.
 #[derive(Copy, Clone, PartialEq, Eq, Debug)]
-enum Trap {
+enum Condition {
     /// Tests that the lease does not count a node that has leases disabled. The leader is first cut off from all nodes except a minimal quorum, so
     /// the lease needs a promise from every node of that quorum.
     BareQuorum,
@@ -28,7 +28,7 @@ enum Trap {
     /// The leader's ticks slow down when it is isolated, so it stays leader for a long time without a quorum.
     SlowTicks,
     /// Responses reach the leader late, some even after it is isolated.
-    LateAnswers,
+    LateResponses,
     /// The leader's wall clock jumps back, or the wall clocks of the other nodes jump forward.
     WallClocks,
     /// When the leader is isolated, its process and its ticks also pause, for at least as long as a voter's lease promise lasts.
@@ -36,36 +36,36 @@ enum Trap {
     /// Just before the leader is isolated, a voter that supports its lease crashes and restarts at once.
     Restart,
     /// The leader starts a leadership transfer that times out. Its `TimeoutNow` is delayed, and reaches the successor when the leader is isolated.
-    LateWord,
+    LateTimeoutNow,
     /// The leader starts a leadership transfer, and receives no messages from then on.
-    Handover,
+    Transfer,
     /// One follower stays connected to the isolated leader and forwards reads to it.
     Companion,
 }
 
-/// The complications, such as clock drift, that the fault `Ambush` may add when it isolates a leader. Each row holds the complication, its
+/// The complications, such as clock drift, that the fault `LeaseAttack` may add when it isolates a leader. Each row holds the complication, its
 /// probability in thousandths, and the name of its coverage counter.
-const TRAPS: [(Trap, u64, &str); 10] = [
-    (Trap::BareQuorum, 500, "ambush: only a bare quorum promised"),
-    (Trap::ClocksApart, 500, "ambush: clocks apart"),
-    (Trap::SlowTicks, 500, "ambush: the leader's ticks slow"),
-    (Trap::LateAnswers, 250, "ambush: late answers"),
-    (Trap::WallClocks, 200, "ambush: wall clocks set"),
-    (Trap::Pause, 150, "ambush: leader paused"),
-    (Trap::Restart, 200, "ambush: voter restarted"),
-    (Trap::LateWord, 250, "ambush: late word to a successor"),
-    (Trap::Handover, 100, "ambush: leadership handed over"),
-    (Trap::Companion, 200, "ambush: a node stays with the leader"),
+const CONDITIONS: [(Condition, u64, &str); 10] = [
+    (Condition::BareQuorum, 500, "ambush: only a bare quorum promised"),
+    (Condition::ClocksApart, 500, "ambush: clocks apart"),
+    (Condition::SlowTicks, 500, "ambush: the leader's ticks slow"),
+    (Condition::LateResponses, 250, "ambush: late answers"),
+    (Condition::WallClocks, 200, "ambush: wall clocks set"),
+    (Condition::Pause, 150, "ambush: leader paused"),
+    (Condition::Restart, 200, "ambush: voter restarted"),
+    (Condition::LateTimeoutNow, 250, "ambush: late word to a successor"),
+    (Condition::Transfer, 100, "ambush: leadership handed over"),
+    (Condition::Companion, 200, "ambush: a node stays with the leader"),
 ];
 
-/// The names of the coverage counters of the fault `Ambush`. Each counter must be hit at least once over many runs.
+/// The names of the coverage counters of the fault `LeaseAttack`. Each counter must be hit at least once over many runs.
 pub(crate) fn expected() -> impl Iterator<Item = &'static str> {
-    TRAPS.iter().map(|(_, _, name)| *name).chain([ELECTED, WRITTEN])
+    CONDITIONS.iter().map(|(_, _, name)| *name).chain([ELECTED, WRITTEN])
 }
 
 /// A fault in progress that isolates a leader with a lease and tests it for stale reads.
 #[derive(Debug)]
-pub(super) struct Ambush {
+pub(super) struct LeaseAttack {
     rng: Rng,
     leader: NodeId,
     /// The nodes on the other side of the partition: all except the leader and `companion`.
@@ -74,9 +74,9 @@ pub(super) struct Ambush {
     companion: Option<NodeId>,
     /// The voters that form a minimal quorum together with the leader.
     bare: Vec<NodeId>,
-    /// The node to which the leader transfers its leadership, if the fault includes a transfer (`LateWord` or `Handover`).
+    /// The node to which the leader transfers its leadership, if the fault includes a transfer (`LateTimeoutNow` or `Transfer`).
     successor: NodeId,
-    traps: Vec<Trap>,
+    conditions: Vec<Condition>,
     /// The duration of a voter's lease promise (not to vote for another node), in microseconds on the voter's clock.
     promise_us: u64,
     /// The time at which this fault isolates the leader, in microseconds.
@@ -85,20 +85,20 @@ pub(super) struct Ambush {
     /// The earliest time at which this fault makes another node start an election, in microseconds.
     campaign_us: u64,
     /// How many more times the isolated leader is probed with a read.
-    looks_left: u64,
+    probes_left: u64,
     /// The original rate of each node's tick clock, restored when the fault ends.
     clocks: Vec<(NodeId, u64)>,
     was_elected: bool,
     was_written: bool,
 }
 
-impl Ambush {
+impl LeaseAttack {
     /// Chooses a leader with a lease and schedules its isolation. `None` if there is no such leader, or too few other voters run.
     pub(super) fn begin(
-        scene: &mut Scene,
-        members: &mut BTreeMap<NodeId, Member>,
+        env: &mut Env,
+        members: &mut BTreeMap<NodeId, SimNode>,
         rng: Rng,
-    ) -> Option<Ambush> {
+    ) -> Option<LeaseAttack> {
         let (leader, mut voters) =
             members.values().find_map(|member| Some((member.node(), member.lease()?)))?;
         // This fault isolates the leader and lets the other voters elect a new one, which needs at least three voters. Also skip a leader that is no
@@ -107,235 +107,235 @@ impl Ambush {
             return None;
         }
         let quorum = voters.len() / 2 + 1;
-        voters.retain(|node| *node != leader && members.get(node).is_some_and(Member::is_running));
+        voters.retain(|node| *node != leader && members.get(node).is_some_and(SimNode::is_running));
         if voters.len() < quorum {
             return None;
         }
-        let mut ambush = Ambush {
+        let mut lease_attack = LeaseAttack {
             rng,
             leader,
             rest: Vec::new(),
             companion: None,
             bare: Vec::new(),
             successor: leader,
-            traps: Vec::new(),
-            promise_us: scene.profile.limits.election_timeout_ticks * TICK_US,
+            conditions: Vec::new(),
+            promise_us: env.profile.limits.election_timeout_ticks * TICK_US,
             cut_us: 0,
             is_cut: false,
             campaign_us: 0,
-            looks_left: MAX_LOOKS,
+            probes_left: MAX_PROBES,
             clocks: members.iter().map(|(node, member)| (*node, member.clock_per_mille())).collect(),
             was_elected: false,
             was_written: false,
         };
-        ambush.cast(scene, voters, quorum);
-        ambush.prepare(scene, members);
-        scene.at(ambush.cut_us, Event::Ambush);
-        Some(ambush)
+        lease_attack.choose_roles(env, voters, quorum);
+        lease_attack.prepare(env, members);
+        env.at(lease_attack.cut_us, Event::LeaseAttack);
+        Some(lease_attack)
     }
 
-    /// Randomly chooses the complications (`traps`) of this fault, such as clock drift or late responses. Also chooses the nodes involved, such as
+    /// Randomly chooses the complications (`conditions`) of this fault, such as clock drift or late responses. Also chooses the nodes involved, such as
     /// the target of a leadership transfer.
-    fn cast(&mut self, scene: &mut Scene, mut voters: Vec<NodeId>, quorum: usize) {
+    fn choose_roles(&mut self, env: &mut Env, mut voters: Vec<NodeId>, quorum: usize) {
         let leaves_quorum = voters.len() > quorum;
-        for (trap, per_mille, name) in TRAPS {
-            if self.rng.chance(per_mille) && (trap != Trap::Companion || leaves_quorum) {
-                self.traps.push(trap);
-                scene.count(name);
+        for (condition, per_mille, name) in CONDITIONS {
+            if self.rng.chance(per_mille) && (condition != Condition::Companion || leaves_quorum) {
+                self.conditions.push(condition);
+                env.count(name);
             }
         }
-        let promises_nothing = scene.profile.limits.leases.without;
+        let promises_nothing = env.profile.limits.leases.without;
         voters.sort_by_cached_key(|node| (node.get() != promises_nothing, self.rng.next_u64()));
         if self.rng.chance(250) {
             voters.rotate_left(1);
         }
         self.bare = voters[..quorum - 1].to_vec();
         self.successor = *voters.last().expect("a quorum of others is left");
-        if self.has(Trap::Companion) {
+        if self.has(Condition::Companion) {
             self.companion = self.bare.last().copied();
         }
         let with_leader = [Some(self.leader), self.companion];
-        self.rest = scene.nodes.iter().copied().filter(|node| !with_leader.contains(&Some(*node))).collect();
+        self.rest = env.nodes.iter().copied().filter(|node| !with_leader.contains(&Some(*node))).collect();
     }
 
-    fn has(&self, trap: Trap) -> bool {
-        self.traps.contains(&trap)
+    fn has(&self, condition: Condition) -> bool {
+        self.conditions.contains(&condition)
     }
 
     /// Sets up the conditions that precede the leader's isolation, and chooses the time of the isolation.
-    fn prepare(&mut self, scene: &mut Scene, members: &mut BTreeMap<NodeId, Member>) {
-        let (now_us, promise_us, leader) = (scene.now_us, self.promise_us, self.leader);
+    fn prepare(&mut self, env: &mut Env, members: &mut BTreeMap<NodeId, SimNode>) {
+        let (now_us, promise_us, leader) = (env.now_us, self.promise_us, self.leader);
         let mut lasts_us = self.rng.below(promise_us / 2);
-        if self.has(Trap::ClocksApart) {
-            let (slowest, fastest) = scene.profile.limits.leases.clock_bounds();
+        if self.has(Condition::ClocksApart) {
+            let (slowest, fastest) = env.profile.limits.leases.clock_bounds();
             for (node, member) in members.iter_mut() {
-                member.set_steady_clock(now_us, if *node == leader { slowest } else { fastest });
+                member.set_monotonic_clock(now_us, if *node == leader { slowest } else { fastest });
             }
         }
-        if self.has(Trap::LateAnswers) {
+        if self.has(Condition::LateResponses) {
             // Keep the delay below one election timeout. After that long without responses, the leader would step down.
             let extra_us = self.rng.between(promise_us / 8, promise_us * 3 / 4);
-            self.rest.iter().for_each(|node| scene.network.slow(*node, leader, extra_us));
+            self.rest.iter().for_each(|node| env.network.slow(*node, leader, extra_us));
             lasts_us += extra_us;
         }
-        if self.has(Trap::BareQuorum) {
-            for node in scene.nodes.clone() {
+        if self.has(Condition::BareQuorum) {
+            for node in env.nodes.clone() {
                 if node != leader && !self.bare.contains(&node) {
-                    scene.network.cut(node, leader);
-                    scene.network.cut(leader, node);
+                    env.network.cut(node, leader);
+                    env.network.cut(leader, node);
                 }
             }
             lasts_us += promise_us * 5 / 4;
         }
-        if self.has(Trap::LateWord) {
+        if self.has(Condition::LateTimeoutNow) {
             // Start a leadership transfer that will fail. The leader gives up its lease, aborts the transfer after one election timeout, and regains
             // the lease with the next heartbeat round. Schedule the leader's isolation for approximately that moment.
-            let heartbeat_us = scene.profile.limits.heartbeat_ticks * TICK_US;
+            let heartbeat_us = env.profile.limits.heartbeat_ticks * TICK_US;
             let given_up_us = promise_us * 1000 / FAST_PER_MILLE + 2 * TICK_US;
             lasts_us = given_up_us + heartbeat_us / 2 + self.rng.below(heartbeat_us);
-            self.set_ticks(scene, members, self.successor, SLOW_PER_MILLE);
-            self.set_ticks(scene, members, leader, FAST_PER_MILLE);
-            scene.network.join(leader, self.successor);
-            scene.network.slow(leader, self.successor, lasts_us);
-            scene.network.cut(self.successor, leader);
-            self.hand_over(scene, members);
+            self.set_ticks(env, members, self.successor, SLOW_PER_MILLE);
+            self.set_ticks(env, members, leader, FAST_PER_MILLE);
+            env.network.join(leader, self.successor);
+            env.network.slow(leader, self.successor, lasts_us);
+            env.network.cut(self.successor, leader);
+            self.transfer_leadership(env, members);
         }
         self.cut_us = now_us + 1 + lasts_us;
     }
 
     /// Isolates the leader on the first call, and probes it with a read on each call. Returns false when the fault is over.
-    pub(super) fn go_on(
+    pub(super) fn step(
         &mut self,
-        scene: &mut Scene,
-        members: &mut BTreeMap<NodeId, Member>,
-        scouts: &mut Scouts,
+        env: &mut Env,
+        members: &mut BTreeMap<NodeId, SimNode>,
+        probes: &mut Probes,
     ) -> bool {
         let leads = members[&self.leader].leads();
         if !self.is_cut {
             if members[&self.leader].lease().is_none() {
-                self.end(scene, members);
+                self.end(env, members);
                 return false;
             }
-            if self.has(Trap::Restart) {
+            if self.has(Condition::Restart) {
                 // Restart one voter, to test that it does not vote while the leader's lease is still valid. Let the voter reconnect before the leader
                 // is isolated. Otherwise the voter would wait for the leader's handshake before it votes, and that wait would hide an early vote.
-                self.traps.retain(|trap| *trap != Trap::Restart);
-                members.get_mut(&self.bare[0]).expect("it plays a part").crash(scene, false);
-                scene.after(1, Event::Restart(self.bare[0]));
-                scene.after(RECONNECT_US, Event::Ambush);
+                self.conditions.retain(|condition| *condition != Condition::Restart);
+                members.get_mut(&self.bare[0]).expect("it plays a part").crash(env, false);
+                env.after(1, Event::Restart(self.bare[0]));
+                env.after(RECONNECT_US, Event::LeaseAttack);
                 return true;
             }
-            self.cut(scene, members);
-            scouts.begin();
-        } else if self.looks_left == 0 || !leads {
-            self.end(scene, members);
+            self.cut(env, members);
+            probes.begin();
+        } else if self.probes_left == 0 || !leads {
+            self.end(env, members);
             return false;
         }
-        self.looks_left -= 1;
+        self.probes_left -= 1;
         let elected = self.rest.iter().copied().find(|node| members[node].leads());
         match elected {
-            Some(node) if !scouts.is_acknowledged() => {
+            Some(node) if !probes.is_acknowledged() => {
                 self.was_elected = true;
-                scouts.write(scene, members.get_mut(&node).expect("it was found among them"));
+                probes.write(env, members.get_mut(&node).expect("it was found among them"));
             }
-            None if scene.now_us >= self.campaign_us => self.let_stand(scene, members),
+            None if env.now_us >= self.campaign_us => self.start_election(env, members),
             Some(_) | None => {}
         }
-        let mut pause_us = self.promise_us / LOOKS_IN_PROMISE;
-        if scouts.is_acknowledged() {
+        let mut pause_us = self.promise_us / PROBES_PER_PROMISE;
+        if probes.is_acknowledged() {
             self.was_written = true;
             pause_us /= 2;
         }
         let asked = self.companion.filter(|_| self.rng.chance(500)).unwrap_or(self.leader);
-        scouts.read(scene, members.get_mut(&asked).expect("it plays a part"));
-        scene.after(1 + pause_us, Event::Ambush);
+        probes.read(env, members.get_mut(&asked).expect("it plays a part"));
+        env.after(1 + pause_us, Event::LeaseAttack);
         true
     }
 
     /// Isolates the leader, and triggers the faults that were chosen for that moment.
-    fn cut(&mut self, scene: &mut Scene, members: &mut BTreeMap<NodeId, Member>) {
+    fn cut(&mut self, env: &mut Env, members: &mut BTreeMap<NodeId, SimNode>) {
         self.is_cut = true;
-        let (now_us, leader) = (scene.now_us, self.leader);
+        let (now_us, leader) = (env.now_us, self.leader);
         self.campaign_us = now_us;
-        let heard = self.has(Trap::Handover);
+        let heard = self.has(Condition::Transfer);
         for side in [Some(leader), self.companion].into_iter().flatten() {
             for node in &self.rest {
-                scene.network.cut(*node, side);
+                env.network.cut(*node, side);
                 if !heard {
-                    scene.network.cut(side, *node);
+                    env.network.cut(side, *node);
                 }
             }
         }
         if heard {
-            self.hand_over(scene, members);
+            self.transfer_leadership(env, members);
         }
-        if self.has(Trap::LateWord) || heard {
+        if self.has(Condition::LateTimeoutNow) || heard {
             // Delay the elections: a node that is already a candidate would ignore the leader's `TimeoutNow`.
             self.campaign_us = now_us + self.promise_us / 2;
         }
-        if self.has(Trap::SlowTicks) {
-            self.set_ticks(scene, members, leader, SLOW_PER_MILLE);
+        if self.has(Condition::SlowTicks) {
+            self.set_ticks(env, members, leader, SLOW_PER_MILLE);
         }
-        if self.has(Trap::WallClocks) {
+        if self.has(Condition::WallClocks) {
             let (is_back, by_ms) = (self.rng.chance(500), self.rng.below(MAX_WALL_MS));
             let offset_ms = if is_back { WALL_START_MS - by_ms } else { WALL_START_MS + by_ms };
             for (_, member) in members.iter_mut().filter(|(node, _)| (**node == leader) == is_back) {
                 member.set_wall(offset_ms);
             }
         }
-        if self.has(Trap::Pause) {
+        if self.has(Condition::Pause) {
             let until_us = now_us + self.promise_us + self.rng.below(self.promise_us / 2);
             let member = members.get_mut(&leader).expect("it leads");
             member.pause(until_us);
-            member.set_clock(scene, until_us, member.clock_per_mille());
+            member.set_clock(env, until_us, member.clock_per_mille());
         }
     }
 
     /// Makes a node that is cut off from the leader start an election, usually the node with the longest log. If there is a
     /// candidate, the next attempt is postponed, so that the candidate has time to win.
-    fn let_stand(&mut self, scene: &mut Scene, members: &mut BTreeMap<NodeId, Member>) {
+    fn start_election(&mut self, env: &mut Env, members: &mut BTreeMap<NodeId, SimNode>) {
         let longest = self.rest.iter().copied().max_by_key(|node| members[node].last_index());
         let any = self.rng.pick(&self.rest).copied();
         let Some(node) = (if self.rng.chance(700) { longest } else { any }) else { return };
         let member = members.get_mut(&node).expect("it plays a part");
-        member.campaign(scene);
-        let faults = &scene.profile.faults;
-        let stands = members.values().any(Member::stands);
-        if stands {
+        member.campaign(env);
+        let faults = &env.profile.faults;
+        let is_candidate = members.values().any(SimNode::is_candidate);
+        if is_candidate {
             let win_us = 3 * (faults.delay_mean_us + faults.sync_mean_us) + self.promise_us / 16;
-            self.campaign_us = scene.now_us + win_us;
+            self.campaign_us = env.now_us + win_us;
         }
     }
 
-    fn hand_over(&mut self, scene: &mut Scene, members: &mut BTreeMap<NodeId, Member>) {
+    fn transfer_leadership(&mut self, env: &mut Env, members: &mut BTreeMap<NodeId, SimNode>) {
         let leader = members.get_mut(&self.leader).expect("it leads");
-        leader.on_cluster(scene, AdminRequest::Transfer { to: Some(self.successor) });
+        leader.on_cluster(env, AdminRequest::Transfer { to: Some(self.successor) });
     }
 
     fn set_ticks(
         &self,
-        scene: &mut Scene,
-        members: &mut BTreeMap<NodeId, Member>,
+        env: &mut Env,
+        members: &mut BTreeMap<NodeId, SimNode>,
         node: NodeId,
         per_mille: u64,
     ) {
-        let now_us = scene.now_us;
-        members.get_mut(&node).expect("it plays a part").set_clock(scene, now_us, per_mille);
+        let now_us = env.now_us;
+        members.get_mut(&node).expect("it plays a part").set_clock(env, now_us, per_mille);
     }
 
     /// Ends the fault: restores all links and the original tick rates.
-    fn end(&mut self, scene: &mut Scene, members: &mut BTreeMap<NodeId, Member>) {
+    fn end(&mut self, env: &mut Env, members: &mut BTreeMap<NodeId, SimNode>) {
         if self.was_elected {
-            scene.count(ELECTED);
+            env.count(ELECTED);
         }
         if self.was_written {
-            scene.count(WRITTEN);
+            env.count(WRITTEN);
         }
         for (node, per_mille) in std::mem::take(&mut self.clocks) {
-            self.set_ticks(scene, members, node, per_mille);
+            self.set_ticks(env, members, node, per_mille);
         }
-        scene.announce("net", || "the ambush is over, all links are joined".into());
-        scene.network.heal();
+        env.log_world("net", || "the ambush is over, all links are joined".into());
+        env.network.heal();
     }
 }
 
@@ -343,9 +343,9 @@ const ELECTED: &str = "ambush: another was elected while the first one led";
 const WRITTEN: &str = "ambush: the first one was asked after a write of another";
 
 /// The rate of test reads on the isolated leader: the number of reads within the duration of one lease promise.
-const LOOKS_IN_PROMISE: u64 = 40;
+const PROBES_PER_PROMISE: u64 = 40;
 /// The maximum number of reads with which an isolated leader is probed.
-const MAX_LOOKS: u64 = 120;
+const MAX_PROBES: u64 = 120;
 
 /// The time that a restarted node needs for its handshakes with all peers, in microseconds.
 const RECONNECT_US: u64 = 2_100;

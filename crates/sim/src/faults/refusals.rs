@@ -4,39 +4,39 @@ use std::collections::BTreeMap;
 
 use quorate_raft::types::NodeId;
 
-use super::Faults;
+use super::FaultInjector;
 use crate::node::clock::TICK_US;
-use crate::node::{Member, Store};
-use crate::world::env::Scene;
+use crate::node::{SimNode, DiskState};
+use crate::world::env::Env;
 use crate::world::event::Event;
 
-impl Faults {
+impl FaultInjector {
     /// Tells random followers that `leader` refuses connections. In a calm run they are a minority and
     /// all others follow the leader, so `check::calm` demands that the leader stays.
     pub(super) fn refuse_falsely(
         &mut self,
-        scene: &mut Scene,
-        members: &mut BTreeMap<NodeId, Member>,
+        env: &mut Env,
+        members: &mut BTreeMap<NodeId, SimNode>,
         leader: NodeId,
     ) -> bool {
         let mut followers: Vec<NodeId> = members.keys().copied().filter(|node| *node != leader).collect();
         followers.retain(|_| self.rng.chance(700));
-        if scene.profile.calm {
+        if env.profile.calm {
             let follows =
-                |member: &Member| member.status().is_some_and(|status| status.leader == Some(leader));
-            let timeout_us = scene.profile.limits.election_timeout_ticks * TICK_US;
-            if !members.values().all(follows) || !scene.checks.calm.may_mislead(scene.now_us, timeout_us) {
+                |member: &SimNode| member.status().is_some_and(|status| status.leader == Some(leader));
+            let timeout_us = env.profile.limits.election_timeout_ticks * TICK_US;
+            if !members.values().all(follows) || !env.checks.calm.may_mislead(env.now_us, timeout_us) {
                 return false;
             }
             followers.truncate(members.len() / 2);
         }
         let is_sound =
-            scene.doubles.is_empty() && members.values().all(|member| member.store() == Store::Sound);
+            env.duplicates.is_empty() && members.values().all(|member| member.disk_state() == DiskState::Healthy);
         for node in &followers {
             let member = members.get_mut(node).expect("followers are members");
-            member.on_connection_refused(scene, leader);
-            if let Some((from, _)) = member.shown().filter(|_| is_sound && self.rng.chance(500)) {
-                scene.after(self.rng.below(MAX_RECONNECT_US), Event::Handshake { from, to: leader });
+            member.on_connection_refused(env, leader);
+            if let Some((from, _)) = member.process_identity().filter(|_| is_sound && self.rng.chance(500)) {
+                env.after(self.rng.below(MAX_RECONNECT_US), Event::Handshake { from, to: leader });
             }
         }
         !followers.is_empty()

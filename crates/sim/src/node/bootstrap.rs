@@ -7,24 +7,24 @@ use quorate_raft::bootstrap::{Bootstrap, BootstrapConfig, Probe, ProbeReply};
 use quorate_raft::types::NodeId;
 use quorate_wal::{DataDir, LogError, NodeRecord};
 
-use super::{Member, STOPPED_PAUSE_US};
+use super::{SimNode, STOPPED_PAUSE_US};
 use crate::check::Violation;
 use crate::faults::wipes;
 use crate::runner::profile::SECOND_US;
-use crate::world::env::Scene;
-use crate::world::event::{Event, Life};
+use crate::world::env::Env;
+use crate::world::event::{Event, ProcessId};
 
 /// A process that belongs to no cluster yet.
 pub(super) struct Bootstrapping {
-    life: Life,
+    pid: ProcessId,
     record: NodeRecord,
     state: Bootstrap,
 }
 
-/// One step of the bootstrap of the process `life`.
+/// One step of the bootstrap of the process `pid`.
 #[derive(Debug)]
 pub struct Step {
-    life: Life,
+    pid: ProcessId,
     action: Action,
 }
 
@@ -38,15 +38,15 @@ enum Action {
     Reply { from: NodeId, probe: Probe, reply: ProbeReply },
 }
 
-impl Member {
+impl SimNode {
     /// Begins the bootstrap if this is an initial member whose disk names no cluster. Returns whether it did. `fresh` is 128 random bits.
     pub(super) fn begin_bootstrap(
         &mut self,
-        scene: &mut Scene,
-        life: Life,
+        env: &mut Env,
+        pid: ProcessId,
         fresh: u128,
     ) -> Result<bool, LogError> {
-        if !scene.voters.contains(&self.node) {
+        if !env.voters.contains(&self.node) {
             return Ok(false);
         }
         let record = NodeRecord::open_or_create(&DataDir::open(self.disk.clone())?, self.node, fresh)?;
@@ -57,17 +57,17 @@ impl Member {
             node: self.node,
             incarnation: record.incarnation,
             token: TOKEN,
-            members: scene.voters.iter().copied().collect(),
+            members: env.voters.iter().copied().collect(),
             random: fresh << 32,
         });
         state.allow_forming();
-        self.bootstrapping = Some(Bootstrapping { life, record, state });
-        scene.mark(self.node, || format!("starts life {} without a cluster", life.number));
-        schedule(scene, life, Action::Poll);
+        self.bootstrapping = Some(Bootstrapping { pid, record, state });
+        env.log_node(self.node, || format!("starts life {} without a cluster", pid.number));
+        schedule(env, pid, Action::Poll);
         Ok(true)
     }
 
-    fn answer_probe(&mut self, probe: &Probe) -> Option<ProbeReply> {
+    fn reply_to_probe(&mut self, probe: &Probe) -> Option<ProbeReply> {
         match (&mut self.bootstrapping, &self.running) {
             (Some(process), _) => Some(process.state.on_probe(probe)),
             (None, Some(running)) => Some(Bootstrap::member(running.cluster().clone()).on_probe(probe)),
@@ -75,28 +75,28 @@ impl Member {
         }
     }
 
-    fn poll(&mut self, scene: &mut Scene, life: Life) -> Result<(), Violation> {
-        let Some(process) = self.bootstrapping.as_ref().filter(|process| process.life == life) else {
+    fn poll(&mut self, env: &mut Env, pid: ProcessId) -> Result<(), Violation> {
+        let Some(process) = self.bootstrapping.as_ref().filter(|process| process.pid == pid) else {
             return Ok(());
         };
         let Some(cluster) = process.state.decision() else {
             let probe = process.state.probe().expect("a node without a decision probes");
-            for to in scene.voters.clone().into_iter().filter(|to| *to != self.node) {
-                schedule(scene, life, Action::Probe { to, probe });
+            for to in env.voters.clone().into_iter().filter(|to| *to != self.node) {
+                schedule(env, pid, Action::Probe { to, probe });
             }
-            scene.after(POLL_US, Event::Bootstrap(Box::new(Step { life, action: Action::Poll })));
+            env.after(POLL_US, Event::Bootstrap(Box::new(Step { pid, action: Action::Poll })));
             return Ok(());
         };
-        scene.mark(self.node, || format!("decides on cluster {}", cluster.id));
+        env.log_node(self.node, || format!("decides on cluster {}", cluster.id));
         let written =
             DataDir::open(self.disk.clone()).and_then(|dir| process.record.bootstrap(&dir, cluster));
         if written.is_err() {
-            self.crash(scene, false);
-            scene.after(STOPPED_PAUSE_US, Event::Restart(self.node));
+            self.crash(env, false);
+            env.after(STOPPED_PAUSE_US, Event::Restart(self.node));
             return Ok(());
         }
         self.bootstrapping = None;
-        self.run(scene, life)
+        self.run(env, pid)
     }
 }
 
@@ -105,27 +105,27 @@ impl Member {
 /// # Errors
 /// When a node starts in another cluster than its peers, or with a log that it must not have.
 pub(crate) fn step(
-    scene: &mut Scene,
-    members: &mut BTreeMap<NodeId, Member>,
-    Step { life, action }: Step,
+    env: &mut Env,
+    members: &mut BTreeMap<NodeId, SimNode>,
+    Step { pid, action }: Step,
 ) -> Result<(), Violation> {
-    let node = if let Action::Probe { to, .. } = action { to } else { life.node };
-    act(scene, members.get_mut(&node).expect("events name members only"), life, action)?;
-    wipes::disturb_bootstrap(scene, members);
+    let node = if let Action::Probe { to, .. } = action { to } else { pid.node };
+    act(env, members.get_mut(&node).expect("events name members only"), pid, action)?;
+    wipes::disturb_bootstrap(env, members);
     Ok(())
 }
 
-fn act(scene: &mut Scene, member: &mut Member, life: Life, action: Action) -> Result<(), Violation> {
+fn act(env: &mut Env, member: &mut SimNode, pid: ProcessId, action: Action) -> Result<(), Violation> {
     match action {
-        Action::Poll => member.poll(scene, life)?,
+        Action::Poll => member.poll(env, pid)?,
         Action::Probe { to, probe } => {
-            let is_connected = scene.network.carries(life.node, to) && scene.network.carries(to, life.node);
-            if is_connected && let Some(reply) = member.answer_probe(&probe) {
-                schedule(scene, life, Action::Reply { from: to, probe, reply });
+            let is_connected = env.network.carries(pid.node, to) && env.network.carries(to, pid.node);
+            if is_connected && let Some(reply) = member.reply_to_probe(&probe) {
+                schedule(env, pid, Action::Reply { from: to, probe, reply });
             }
         }
         Action::Reply { from, probe, reply } => {
-            if let Some(process) = member.bootstrapping.as_mut().filter(|process| process.life == life) {
+            if let Some(process) = member.bootstrapping.as_mut().filter(|process| process.pid == pid) {
                 process.state.on_reply(from, &probe, reply);
             }
         }
@@ -133,10 +133,10 @@ fn act(scene: &mut Scene, member: &mut Member, life: Life, action: Action) -> Re
     Ok(())
 }
 
-fn schedule(scene: &mut Scene, life: Life, action: Action) {
-    let straggles = scene.is_faulty() && scene.wipes.is_rough && scene.wipes.rng.chance(400);
-    let delay_us = scene.wipes.rng.between(50, if straggles { SECOND_US / 5 } else { 500 });
-    scene.after(delay_us, Event::Bootstrap(Box::new(Step { life, action })));
+fn schedule(env: &mut Env, pid: ProcessId, action: Action) {
+    let straggles = env.is_faulty() && env.wipes.disturbs_bootstrap && env.wipes.rng.chance(400);
+    let delay_us = env.wipes.rng.between(50, if straggles { SECOND_US / 5 } else { 500 });
+    env.after(delay_us, Event::Bootstrap(Box::new(Step { pid, action })));
 }
 
 /// The hash of the cluster token of all simulated nodes.

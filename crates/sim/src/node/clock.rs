@@ -1,8 +1,8 @@
 //! A node's clock, and the ticks that it gives to the running node. As in production, an idle node sleeps until its next deadline or
 //! input. Then it gets all elapsed ticks at once, before the input.
 
-use crate::world::env::Scene;
-use crate::world::event::{Event, Life};
+use crate::world::env::Env;
+use crate::world::event::{Event, ProcessId};
 
 /// A clock that may run fast or slow, or stand still for a while. It never goes back.
 #[derive(Copy, Clone, Debug)]
@@ -10,8 +10,8 @@ pub(crate) struct Clock {
     /// The rate of the clock, in thousandths of true time.
     pub(crate) per_mille: u64,
     /// The reading of the clock at the true time `since_us`.
-    shown_us: u64,
-    /// The true time at which the clock starts to run. Before that time the clock shows `shown_us`.
+    reading_us: u64,
+    /// The true time at which the clock starts to run. Before that time the clock shows `reading_us`.
     pub(crate) since_us: u64,
 }
 
@@ -19,31 +19,31 @@ impl Clock {
     /// Creates a clock that runs from the start of the simulation. `per_mille` is its rate; 1000 is an accurate clock.
     pub(crate) fn new(per_mille: u64) -> Clock {
         assert!(per_mille > 0, "a clock that stands still never starts an election");
-        Clock { per_mille, shown_us: 0, since_us: 0 }
+        Clock { per_mille, reading_us: 0, since_us: 0 }
     }
 
     /// The reading of the clock at the true time `now_us`, in microseconds.
-    pub(crate) fn shows(&self, now_us: u64) -> u64 {
-        self.shown_us + now_us.saturating_sub(self.since_us) * self.per_mille / 1000
+    pub(crate) fn read(&self, now_us: u64) -> u64 {
+        self.reading_us + now_us.saturating_sub(self.since_us) * self.per_mille / 1000
     }
 
-    /// The earliest simulation time at which this clock shows `shown_us`.
-    fn when(&self, shown_us: u64) -> u64 {
-        self.since_us + (shown_us.saturating_sub(self.shown_us) * 1000).div_ceil(self.per_mille)
+    /// The earliest simulation time at which this clock shows `reading_us`.
+    fn when(&self, reading_us: u64) -> u64 {
+        self.since_us + (reading_us.saturating_sub(self.reading_us) * 1000).div_ceil(self.per_mille)
     }
 
     /// Stops the clock until `since_us`. After that the clock runs at the rate `per_mille`.
     pub(crate) fn set(&mut self, now_us: u64, since_us: u64, per_mille: u64) {
         assert!(since_us >= now_us, "a clock is changed now or later");
         assert!(per_mille > 0, "a clock that stands still for good never starts an election");
-        *self = Clock { per_mille, shown_us: self.shows(now_us), since_us };
+        *self = Clock { per_mille, reading_us: self.read(now_us), since_us };
     }
 }
 
 /// Generates the ticks of a node, from one start to the next crash.
 #[derive(Debug)]
 pub(crate) struct Timer {
-    life: Life,
+    pid: ProcessId,
     clock: Clock,
     /// The clock reading at which the node's next tick is due.
     next_tick_us: u64,
@@ -55,55 +55,55 @@ pub(crate) struct Timer {
 
 impl Timer {
     /// The first tick comes a whole tick after the start.
-    pub(crate) fn start(life: Life, clock: Clock, now_us: u64) -> Timer {
-        Timer { life, clock, next_tick_us: clock.shows(now_us) + TICK_US, skips: 0, alarm_us: None }
+    pub(crate) fn start(pid: ProcessId, clock: Clock, now_us: u64) -> Timer {
+        Timer { pid, clock, next_tick_us: clock.read(now_us) + TICK_US, skips: 0, alarm_us: None }
     }
 
     /// Returns the number of ticks that have elapsed since the last call.
     pub(crate) fn take_ticks(&mut self, now_us: u64) -> u64 {
-        let shown_us = self.clock.shows(now_us);
-        if shown_us < self.next_tick_us {
+        let reading_us = self.clock.read(now_us);
+        if reading_us < self.next_tick_us {
             return 0;
         }
-        let ticks = 1 + (shown_us - self.next_tick_us) / TICK_US;
+        let ticks = 1 + (reading_us - self.next_tick_us) / TICK_US;
         self.next_tick_us += ticks * TICK_US;
         self.skips = self.skips.saturating_sub(ticks);
         ticks
     }
 
     /// Sets the node's deadline to `ticks` ticks after the last delivered tick, and schedules an alarm for it.
-    pub(crate) fn set_deadline(&mut self, scene: &mut Scene, ticks: u64) {
+    pub(crate) fn set_deadline(&mut self, env: &mut Env, ticks: u64) {
         assert!(ticks > 0, "what is due was done in this turn");
         self.skips = ticks - 1;
-        self.set_alarm(scene);
+        self.set_alarm(env);
     }
 
     /// Handles an alarm. Returns true if it is the current alarm and the deadline is reached. If the deadline was postponed, sets a new alarm.
-    pub(crate) fn rings(&mut self, scene: &mut Scene) -> bool {
-        if self.alarm_us != Some(scene.now_us) {
+    pub(crate) fn on_alarm(&mut self, env: &mut Env) -> bool {
+        if self.alarm_us != Some(env.now_us) {
             return false;
         }
         self.alarm_us = None;
-        if self.deadline_us() <= scene.now_us {
+        if self.deadline_us() <= env.now_us {
             return true;
         }
-        self.set_alarm(scene);
+        self.set_alarm(env);
         false
     }
 
     /// Call this when the node's simulated clock pauses or changes its rate. It stores a copy of the new clock. If the node's deadline now comes
     /// earlier, it schedules an earlier wake-up event.
-    pub(crate) fn on_clock(&mut self, scene: &mut Scene, clock: Clock) {
+    pub(crate) fn on_clock(&mut self, env: &mut Env, clock: Clock) {
         self.clock = clock;
-        self.set_alarm(scene);
+        self.set_alarm(env);
     }
 
     /// Schedules an alarm for the deadline, unless an earlier alarm is set. Most deadlines are postponed many times, so this saves events.
-    fn set_alarm(&mut self, scene: &mut Scene) {
-        let at_us = self.deadline_us().max(scene.now_us);
+    fn set_alarm(&mut self, env: &mut Env) {
+        let at_us = self.deadline_us().max(env.now_us);
         if self.alarm_us.is_none_or(|alarm_us| at_us < alarm_us) {
             self.alarm_us = Some(at_us);
-            scene.at(at_us, Event::Tick(self.life));
+            env.at(at_us, Event::Tick(self.pid));
         }
     }
 
@@ -124,42 +124,42 @@ mod tests {
     use crate::world::trace::{Trace, TraceMode};
     use quorate_raft::types::NodeId;
 
-    fn scene() -> Scene {
+    fn env() -> Env {
         let network = Network::new(NetworkOptions::healthy(), Rng::stream(1, "network"));
-        Scene::new(1, Profile::draw(1), network, Trace::new(TraceMode::Off))
+        Env::new(1, Profile::draw(1), network, Trace::new(TraceMode::Off))
     }
 
     /// Runs the simulation's scheduled events until `timer` reaches its deadline. Returns the number of elapsed ticks and the simulated time in microseconds.
-    fn next_due(scene: &mut Scene, timer: &mut Timer) -> (u64, u64) {
+    fn next_due(env: &mut Env, timer: &mut Timer) -> (u64, u64) {
         loop {
-            assert!(scene.take_before(u64::MAX).is_some(), "there is always an alarm");
-            if timer.rings(scene) {
-                return (timer.take_ticks(scene.now_us), scene.now_us);
+            assert!(env.take_before(u64::MAX).is_some(), "there is always an alarm");
+            if timer.on_alarm(env) {
+                return (timer.take_ticks(env.now_us), env.now_us);
             }
         }
     }
 
     #[test]
     fn a_deadline_comes_with_all_ticks_before_it_whatever_the_clock_does() {
-        let mut scene = scene();
-        let life = Life { node: NodeId::new(1), number: 1 };
+        let mut env = env();
+        let pid = ProcessId { node: NodeId::new(1), number: 1 };
         let mut clock = Clock::new(1000);
-        let mut timer = Timer::start(life, clock, 0);
-        timer.set_deadline(&mut scene, 20);
-        assert_eq!(next_due(&mut scene, &mut timer), (20, 200_000));
+        let mut timer = Timer::start(pid, clock, 0);
+        timer.set_deadline(&mut env, 20);
+        assert_eq!(next_due(&mut env, &mut timer), (20, 200_000));
         // Set a deadline of 5 ticks, and then postpone it. Only the new deadline may be reported as due.
-        timer.set_deadline(&mut scene, 5);
+        timer.set_deadline(&mut env, 5);
         assert_eq!(timer.take_ticks(235_000), 3);
-        timer.set_deadline(&mut scene, 10);
-        assert_eq!(next_due(&mut scene, &mut timer), (10, 330_000));
+        timer.set_deadline(&mut env, 10);
+        assert_eq!(next_due(&mut env, &mut timer), (10, 330_000));
         // A clock that runs faster brings the deadline nearer, a clock that stands still moves it away.
-        timer.set_deadline(&mut scene, 10);
+        timer.set_deadline(&mut env, 10);
         clock.set(330_000, 330_000, 2000);
-        timer.on_clock(&mut scene, clock);
-        assert_eq!(next_due(&mut scene, &mut timer), (10, 380_000));
-        timer.set_deadline(&mut scene, 2);
+        timer.on_clock(&mut env, clock);
+        assert_eq!(next_due(&mut env, &mut timer), (10, 380_000));
+        timer.set_deadline(&mut env, 2);
         clock.set(380_000, 500_000, 1000);
-        timer.on_clock(&mut scene, clock);
-        assert_eq!(next_due(&mut scene, &mut timer), (2, 520_000));
+        timer.on_clock(&mut env, clock);
+        assert_eq!(next_due(&mut env, &mut timer), (2, 520_000));
     }
 }

@@ -8,13 +8,13 @@ use crate::node::clock::TICK_US;
 use crate::node::levels;
 use crate::rng::{HASH_START, hash_word};
 use crate::runner::profile::{Leases, Profile};
-use crate::world::event::Life;
+use crate::world::event::ProcessId;
 
 /// The Raft settings for one start of a node.
-pub(crate) fn core_config(life: Life, incarnation: u128, profile: &Profile) -> Config {
+pub(crate) fn core_config(pid: ProcessId, incarnation: u128, profile: &Profile) -> Config {
     let limits = &profile.limits;
     let config = Config {
-        seed: hash_word(hash_word(HASH_START, life.node.get()), life.number),
+        seed: hash_word(hash_word(HASH_START, pid.node.get()), pid.number),
         election_timeout_ticks: limits.election_timeout_ticks,
         heartbeat_ticks: limits.heartbeat_ticks,
         max_append_bytes: limits.max_append_bytes,
@@ -23,14 +23,14 @@ pub(crate) fn core_config(life: Life, incarnation: u128, profile: &Profile) -> C
         max_uncommitted_bytes: limits.max_uncommitted_bytes,
         max_window_bytes: limits.max_window_bytes,
         max_reads_len: limits.max_reads_len,
-        features: levels::max_level(life, profile),
-        priority: profile.priority(life.node),
+        features: levels::max_level(pid, profile),
+        priority: profile.priority(pid.node),
         mac_key: incarnation,
-        startup_grace_ticks: if life.number > 1 { limits.election_timeout_ticks } else { 0 },
-        ..Config::new(life.node)
+        startup_grace_ticks: if pid.number > 1 { limits.election_timeout_ticks } else { 0 },
+        ..Config::new(pid.node)
     };
     let Leases { drift_percent, without } = limits.leases;
-    let config = if drift_percent > 0 && life.node.get() != without {
+    let config = if drift_percent > 0 && pid.node.get() != without {
         config.with_lease(limits.election_timeout_ticks * TICK_US, drift_percent)
     } else {
         config
@@ -40,10 +40,10 @@ pub(crate) fn core_config(life: Life, incarnation: u128, profile: &Profile) -> C
 }
 
 /// The replica's settings for one start of a node.
-pub(crate) fn replica_config(life: Life, profile: &Profile) -> ReplicaConfig {
+pub(crate) fn replica_config(pid: ProcessId, profile: &Profile) -> ReplicaConfig {
     // The seed is random for each start, as in production, so that the session ids of two starts do not collide.
-    let seed = hash_word(hash_word(HASH_START, life.node.get()), life.number);
-    let session = (u128::from(life.node.get()) << 64) | u128::from(seed >> 1);
+    let seed = hash_word(hash_word(HASH_START, pid.node.get()), pid.number);
+    let session = (u128::from(pid.node.get()) << 64) | u128::from(seed >> 1);
     let config = ReplicaConfig {
         tick_us: TICK_US,
         proposal_timeout_ticks: 200,

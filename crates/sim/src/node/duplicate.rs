@@ -9,146 +9,146 @@ use std::collections::BTreeSet;
 
 use quorate_raft::types::NodeId;
 
-use super::{DiskCopy, Member, STOPPED_PAUSE_US, Store};
+use super::{DiskCopy, SimNode, STOPPED_PAUSE_US, DiskState};
 use crate::check::Violation;
 use crate::node::connections::Connections;
 use crate::node::storage;
 use crate::rng::Rng;
 use crate::runner::profile::SECOND_US;
-use crate::world::env::Scene;
-use crate::world::event::{Event, Life, Work};
+use crate::world::env::Env;
+use crate::world::event::{Event, ProcessId, Work};
 
-impl Member {
+impl SimNode {
     /// Starts a second process of the node on the disk copy that `copy_disk` saved. The first process keeps running.
     ///
     /// # Errors
     /// When the copy does not open.
-    pub fn start_copy(&mut self, scene: &mut Scene) -> Result<(), Violation> {
+    pub fn start_duplicate(&mut self, env: &mut Env) -> Result<(), Violation> {
         let Some(running) = self.running.as_ref().filter(|_| self.older.is_none()) else { return Ok(()) };
-        let Some(DiskCopy { disk, start_shown }) = self.copy.take() else { return Ok(()) };
+        let Some(DiskCopy { disk, start_seen_by_peers }) = self.copy.take() else { return Ok(()) };
         // Do not start a second process if it would have the same `StartId` as the running process: peers could not tell the two apart. The ids are
         // equal if the disk was copied before any peer had seen that id (docs/backups.md).
         if storage::next_start(&disk) == Some(running.start_id()) {
             return Ok(());
         }
-        let mut rng = Rng::new(scene.delays.next_u64());
+        let mut rng = Rng::new(env.delays.next_u64());
         let reaches_all = rng.chance(600);
-        let mut unreached: BTreeSet<NodeId> = scene.nodes.iter().copied().collect();
+        let mut unreached: BTreeSet<NodeId> = env.nodes.iter().copied().collect();
         unreached.retain(|_| !reaches_all && rng.chance(500));
         let links = Connections {
             newer_from: self.starts + 1,
             moved: BTreeSet::new(),
             unreached,
-            reached_us: scene.now_us + rng.below(2 * SECOND_US),
+            reached_us: env.now_us + rng.below(2 * SECOND_US),
         };
-        scene.doubles.0.insert(self.node, links);
-        let newer = Member {
+        env.duplicates.0.insert(self.node, links);
+        let newer = SimNode {
             starts: self.starts,
-            steady: self.steady,
+            monotonic: self.monotonic,
             wall_offset_ms: self.wall_offset_ms,
-            store: Store::Repairing,
+            disk_state: DiskState::Repairing,
             has_run: true,
-            start_shown,
+            start_seen_by_peers,
             accepted_by: Some(BTreeSet::new()),
-            ..Member::new(self.node, disk, self.clock.per_mille)
+            ..SimNode::new(self.node, disk, self.clock.per_mille)
         };
         let mut older = std::mem::replace(self, newer);
         if rng.chance(400) {
-            older.pause(scene.now_us + rng.below(2 * SECOND_US));
+            older.pause(env.now_us + rng.below(2 * SECOND_US));
         }
         self.older = Some(Box::new(older));
-        scene.checks.exchange(self.node);
-        scene.count("two processes of one node");
-        scene.mark(self.node, || "has a second process, on a copy of its disk".into());
-        self.start(scene)
+        env.checks.switch_process(self.node);
+        env.count("two processes of one node");
+        env.log_node(self.node, || "has a second process, on a copy of its disk".into());
+        self.start(env)
     }
 
-    /// Returns the running process with the id `life`, if any. A simulated fault can start a node twice, so this checks both `self` and `self.older`.
-    pub(crate) fn process(&mut self, life: Life) -> Option<&mut Member> {
-        if self.lives(life) {
+    /// Returns the running process with the id `pid`, if any. A simulated fault can start a node twice, so this checks both `self` and `self.older`.
+    pub(crate) fn process(&mut self, pid: ProcessId) -> Option<&mut SimNode> {
+        if self.is_alive(pid) {
             return Some(self);
         }
-        self.older.as_deref_mut().filter(|older| older.lives(life))
+        self.older.as_deref_mut().filter(|older| older.is_alive(pid))
     }
 
     /// If two processes run as this node and `peer` is connected to the older process, returns that process.
-    pub(super) fn older_for(&mut self, scene: &Scene, peer: NodeId) -> Option<&mut Member> {
+    pub(super) fn older_for(&mut self, env: &Env, peer: NodeId) -> Option<&mut SimNode> {
         let older = self.older.as_deref_mut()?;
-        let life = older.running.as_ref()?.life();
-        scene.doubles.is_linked(life, peer).then_some(older)
+        let pid = older.running.as_ref()?.pid();
+        env.duplicates.is_linked(pid, peer).then_some(older)
     }
 
     /// Returns this node's process that is connected to `peer`. That is `self`, or possibly `self.older` if a fault has started the node twice.
-    pub(crate) fn linked_with(&mut self, scene: &Scene, peer: NodeId) -> &mut Member {
-        if self.older_for(scene, peer).is_some() {
+    pub(crate) fn linked_with(&mut self, env: &Env, peer: NodeId) -> &mut SimNode {
+        if self.older_for(env, peer).is_some() {
             return self.older.as_mut().expect("it was there just now");
         }
         self
     }
 
-    /// Called when `peer` accepts a connection from a process of this node; `life` identifies the process. If the node's other process was connected
+    /// Called when `peer` accepts a connection from a process of this node; `pid` identifies the process. If the node's other process was connected
     /// to `peer`, the other process is disconnected and tries to reconnect.
-    pub(crate) fn on_accepted(&self, scene: &mut Scene, life: Life, peer: NodeId) {
-        let Some(links) = scene.doubles.0.get_mut(&self.node) else { return };
-        let is_newer = life.number >= links.newer_from;
+    pub(crate) fn on_accepted(&self, env: &mut Env, pid: ProcessId, peer: NodeId) {
+        let Some(links) = env.duplicates.0.get_mut(&self.node) else { return };
+        let is_newer = pid.number >= links.newer_from;
         let has_moved = if is_newer { links.moved.insert(peer) } else { links.moved.remove(&peer) };
         let other = if is_newer { self.older.as_deref() } else { Some(self) };
         if has_moved && let Some(running) = other.and_then(|other| other.running.as_ref()) {
-            scene.network.reset(scene.now_us, self.node, peer);
-            scene.network.reset(scene.now_us, peer, self.node);
-            let delay = scene.delays.between(1_000, 20_000);
-            scene.after(delay, Event::Handshake { from: running.life(), to: peer });
+            env.network.reset(env.now_us, self.node, peer);
+            env.network.reset(env.now_us, peer, self.node);
+            let delay = env.delays.between(1_000, 20_000);
+            env.after(delay, Event::Handshake { from: running.pid(), to: peer });
         }
     }
 
-    /// If two processes run as this node and `life` identifies the older process, runs `work` on that process. Otherwise returns `work` to the caller.
+    /// If two processes run as this node and `pid` identifies the older process, runs `work` on that process. Otherwise returns `work` to the caller.
     pub(super) fn on_work_of_older(
         &mut self,
-        scene: &mut Scene,
-        life: Life,
+        env: &mut Env,
+        pid: ProcessId,
         work: Work,
     ) -> Result<Option<Work>, Violation> {
-        let Some(older) = self.older.as_mut().filter(|older| older.lives(life)) else {
+        let Some(older) = self.older.as_mut().filter(|older| older.is_alive(pid)) else {
             return Ok(Some(work));
         };
-        scene.checks.exchange(self.node);
-        let done = older.on_work(scene, life, work);
-        scene.checks.exchange(self.node);
+        env.checks.switch_process(self.node);
+        let done = older.on_work(env, pid, work);
+        env.checks.switch_process(self.node);
         if !older.is_running() {
-            self.end_older(scene);
+            self.end_older(env);
         }
         done.map(|()| None)
     }
 
     /// Stops this process, because peers have seen a newer start of the same node. If the node has a second process, that process keeps running.
-    pub(super) fn on_superseded(&mut self, scene: &mut Scene) {
-        self.crash(scene, false);
+    pub(super) fn on_superseded(&mut self, env: &mut Env) {
+        self.crash(env, false);
         let node = self.node;
         if let Some(older) = self.older.take() {
-            scene.count("newer of two processes stopped");
-            scene.checks.exchange(node);
-            self.end_double(scene);
+            env.count("newer of two processes stopped");
+            env.checks.switch_process(node);
+            self.end_duplicate(env);
             let starts = self.starts;
-            *self = Member { starts, store: Store::Repairing, ..*older };
-        } else if scene.doubles.0.contains_key(&node) {
-            scene.count("older of two processes stopped");
+            *self = SimNode { starts, disk_state: DiskState::Repairing, ..*older };
+        } else if env.duplicates.0.contains_key(&node) {
+            env.count("older of two processes stopped");
         } else {
             // Two processes ran as this node, and peers have refused both. Restart the node, as an operator would.
-            scene.count("both of two processes stopped");
-            scene.after(STOPPED_PAUSE_US, Event::Restart(node));
+            env.count("both of two processes stopped");
+            env.after(STOPPED_PAUSE_US, Event::Restart(node));
         }
     }
 
     /// If this node has two processes, removes the older process, so that only the newer process remains.
-    pub(super) fn end_older(&mut self, scene: &mut Scene) {
+    pub(super) fn end_older(&mut self, env: &mut Env) {
         if self.older.take().is_some() {
-            self.end_double(scene);
+            self.end_duplicate(env);
         }
     }
 
     /// Records that the node has a single process again.
-    fn end_double(&self, scene: &mut Scene) {
-        scene.doubles.0.remove(&self.node);
-        scene.checks.on_other_ended(self.node);
+    fn end_duplicate(&self, env: &mut Env) {
+        env.duplicates.0.remove(&self.node);
+        env.checks.on_other_ended(self.node);
     }
 }

@@ -6,25 +6,25 @@ use quorate_raft::types::NodeId;
 
 use crate::rng::{HASH_START, hash_word};
 use crate::runner::profile::Profile;
-use crate::world::env::Scene;
-use crate::world::event::Life;
+use crate::world::env::Env;
+use crate::world::event::ProcessId;
 
 /// The highest feature level that a node's binary supports at this start. In some runs a node uses an older binary for its first
 /// starts and a newer binary afterwards, as in a rolling upgrade.
-pub(crate) fn max_level(life: Life, profile: &Profile) -> Level {
-    let drawn = hash_word(hash_word(HASH_START, profile.upgrade), life.node.get());
-    let after = |old_lives| if profile.upgrade > 0 && life.number <= old_lives { 1 } else { 2 };
+pub(crate) fn max_level(pid: ProcessId, profile: &Profile) -> Level {
+    let drawn = hash_word(hash_word(HASH_START, profile.upgrade), pid.node.get());
+    let after = |old_starts| if profile.upgrade > 0 && pid.number <= old_starts { 1 } else { 2 };
     // In some runs, Quorate itself (`engine`) and the state machine (`machine`) are upgraded at different restarts.
     Level { engine: after(drawn / 4 % 4), machine: after(drawn % 4) }
 }
 
 /// Updates the run's feature level statistics after `node` has applied a batch. Returns true if the node must stop because its binary is too old.
-pub(crate) fn count(scene: &mut Scene, node: NodeId, raised: bool, too_new: Option<LevelTooNew>) -> bool {
+pub(crate) fn count(env: &mut Env, node: NodeId, raised: bool, too_new: Option<LevelTooNew>) -> bool {
     if let Some(too_new) = too_new {
-        scene.mark(node, || format!("stops: {too_new}"));
-        scene.count("feature level: an older binary stopped");
+        env.log_node(node, || format!("stops: {too_new}"));
+        env.count("feature level: an older binary stopped");
     } else if raised {
-        scene.count("feature level: raised");
+        env.count("feature level: raised");
     }
     too_new.is_some()
 }

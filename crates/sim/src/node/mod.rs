@@ -25,13 +25,13 @@ pub use self::clock::TICK_US;
 use crate::check::Violation;
 use crate::disk::SimDisk;
 use crate::node::clock::Clock;
-use crate::node::process::{NotStarted, Running, Stopped};
+use crate::node::process::{StartError, Process, Stopped};
 use crate::rng::{HASH_START, Rng, hash_word};
-use crate::workload::combined::Host;
+use crate::workload::combined::CombinedMachine;
 use crate::workload::ledger::Ledger;
 use crate::workload::request::{CLIENT_DELAY_US, Request, Response, ResponseKind};
-use crate::world::env::Scene;
-use crate::world::event::{Event, Life, Work};
+use crate::world::env::Env;
+use crate::world::event::{Event, ProcessId, Work};
 
 /// A message as it comes off the wire.
 #[derive(Debug)]
@@ -47,20 +47,20 @@ pub struct Frame {
 }
 
 /// A node, running or not.
-pub struct Member {
+pub struct SimNode {
     node: NodeId,
     disk: SimDisk,
     starts: u64,
-    running: Option<Running>,
+    running: Option<Process>,
     /// The process, while it belongs to no cluster. Invariant: `None` if `running` is set.
     bootstrapping: Option<Bootstrapping>,
     /// Whether the node has run Raft on its current disk.
     has_run: bool,
     clock: Clock,
     /// The monotonic clock of a node with leases: it runs at a rate of its own, and never stands still.
-    steady: Option<Clock>,
+    monotonic: Option<Clock>,
     /// Whether the node's data directory is intact, and which damage it has.
-    store: Store,
+    disk_state: DiskState,
     /// The time on the node's wall clock at the start of the run, in milliseconds since 1970.
     wall_offset_ms: u64,
     /// The node's process is paused until this time.
@@ -68,18 +68,18 @@ pub struct Member {
     /// The node's disk hangs until this time.
     stalled_until_us: u64,
     /// Whether the node's current disk may have faked a sync or returned wrong bytes.
-    disk_lied: bool,
+    disk_was_unreliable: bool,
     /// Whether the node is shut down permanently.
     retired: bool,
     /// The node's highest start number that is both accepted by a peer and stored on the node's disk.
-    start_shown: u64,
+    start_seen_by_peers: u64,
     /// The peers that have accepted the node's handshake since the node's disk was replaced by an older copy. `None` if the disk was never replaced,
     /// or if the node has completed its repair since then.
     accepted_by: Option<BTreeSet<NodeId>>,
     /// An earlier copy of the node's disk, which a fault may restore later.
     copy: Option<DiskCopy>,
     /// The older process of this node, if two run. The older process uses the original disk, and the newer process uses a copy.
-    older: Option<Box<Member>>,
+    older: Option<Box<SimNode>>,
     /// How often the log was compacted.
     compactions: u64,
     /// Whether the node has ever recovered lost data from its peers.
@@ -88,16 +88,16 @@ pub struct Member {
 
 /// The condition of a node's data directory.
 #[derive(Copy, Clone, PartialEq, Eq, Debug)]
-pub enum Store {
+pub enum DiskState {
     /// The data is intact. The node may have crashed and the disk may have returned errors, but the disk had no silent fault.
-    Sound,
-    /// The disk has lost data that other nodes still have. The node starts, fetches the data, and becomes `Sound` again.
+    Healthy,
+    /// The disk has lost data that other nodes still have. The node starts, fetches the data, and becomes `Healthy` again.
     Repairing,
     /// Data on the disk was damaged. The node may refuse to start, which is safe.
     Damaged,
     /// The disk has reported a sync that it did not do, or returned the wrong bytes. No log can survive this fault; it can only detect it.
-    Lied,
-    /// All data was deleted. The node becomes `Sound` again when it has rejoined.
+    Unreliable,
+    /// All data was deleted. The node becomes `Healthy` again when it has rejoined.
     Wiped,
 }
 
@@ -106,13 +106,13 @@ pub enum Store {
 struct DiskCopy {
     disk: SimDisk,
     /// The node's highest start number (its count of starts) that a peer had seen when this disk was copied.
-    start_shown: u64,
+    start_seen_by_peers: u64,
 }
 
-impl Member {
+impl SimNode {
     /// A node that has never been started.
-    pub fn new(node: NodeId, disk: SimDisk, clock_per_mille: u64) -> Member {
-        Member {
+    pub fn new(node: NodeId, disk: SimDisk, clock_per_mille: u64) -> SimNode {
+        SimNode {
             node,
             disk,
             starts: 0,
@@ -120,14 +120,14 @@ impl Member {
             bootstrapping: None,
             has_run: false,
             clock: Clock::new(clock_per_mille),
-            steady: None,
-            store: Store::Sound,
+            monotonic: None,
+            disk_state: DiskState::Healthy,
             wall_offset_ms: WALL_START_MS,
             paused_until_us: 0,
             stalled_until_us: 0,
-            disk_lied: false,
+            disk_was_unreliable: false,
             retired: false,
-            start_shown: 0,
+            start_seen_by_peers: 0,
             accepted_by: None,
             copy: None,
             older: None,
@@ -138,15 +138,15 @@ impl Member {
 
     /// Gives the node a separate monotonic clock for leases, with the rate `per_mille`. `None`: no separate clock.
     #[must_use]
-    pub fn with_steady_clock(mut self, per_mille: Option<u64>) -> Member {
-        self.steady = per_mille.map(Clock::new);
+    pub fn with_monotonic_clock(mut self, per_mille: Option<u64>) -> SimNode {
+        self.monotonic = per_mille.map(Clock::new);
         self
     }
 
     /// The monotonic clock runs at another rate from now on.
-    pub fn set_steady_clock(&mut self, now_us: u64, per_mille: u64) {
-        if let Some(steady) = &mut self.steady {
-            steady.set(now_us, now_us, per_mille);
+    pub fn set_monotonic_clock(&mut self, now_us: u64, per_mille: u64) {
+        if let Some(monotonic) = &mut self.monotonic {
+            monotonic.set(now_us, now_us, per_mille);
         }
     }
 
@@ -166,33 +166,33 @@ impl Member {
     }
 
     /// Whether the node's data directory is intact, and which damage it has.
-    pub fn store(&self) -> Store {
-        self.store
+    pub fn disk_state(&self) -> DiskState {
+        self.disk_state
     }
 
-    /// Records damage to the data directory. The state `Lied` is never overwritten.
-    pub fn note_damage(&mut self, damage: Store) {
-        self.disk_lied |= damage == Store::Lied;
-        if self.store != Store::Lied {
-            self.store = damage;
+    /// Records damage to the data directory. The state `Unreliable` is never overwritten.
+    pub fn record_damage(&mut self, damage: DiskState) {
+        self.disk_was_unreliable |= damage == DiskState::Unreliable;
+        if self.disk_state != DiskState::Unreliable {
+            self.disk_state = damage;
         }
     }
 
     /// All that the node ever stored is deleted while it is down; its next start finds an empty directory.
-    pub fn wipe(&mut self, scene: &mut Scene, rng: Rng) {
-        self.crash(scene, true);
+    pub fn wipe(&mut self, env: &mut Env, rng: Rng) {
+        self.crash(env, true);
         self.disk = SimDisk::new(rng);
-        self.store = Store::Wiped;
-        self.start_shown = 0;
+        self.disk_state = DiskState::Wiped;
+        self.start_seen_by_peers = 0;
         self.copy = None;
         self.has_run = false;
-        scene.checks.on_wipe(self.node);
-        scene.mark(self.node, || "loses all that it ever stored".into());
+        env.checks.on_wipe(self.node);
+        env.log_node(self.node, || "loses all that it ever stored".into());
     }
 
     /// The id of the node's running process, and its cluster; `None` if the node is down.
-    pub fn shown(&self) -> Option<(Life, ClusterId)> {
-        self.running.as_ref().map(|running| (running.life(), running.cluster().id))
+    pub fn process_identity(&self) -> Option<(ProcessId, ClusterId)> {
+        self.running.as_ref().map(|running| (running.pid(), running.cluster().id))
     }
 
     /// Whether all peers in `nodes` have accepted this node's handshake since an older copy replaced its disk. True if the disk was not replaced.
@@ -208,44 +208,44 @@ impl Member {
         let copy = self.disk.fork(rng);
         copy.heal();
         copy.crash();
-        self.copy = Some(DiskCopy { disk: copy, start_shown: self.start_shown });
+        self.copy = Some(DiskCopy { disk: copy, start_seen_by_peers: self.start_seen_by_peers });
     }
 
     /// Stops the node, replaces its disk by the copy that `copy_disk` saved, and schedules a restart.
-    pub fn put_back(&mut self, scene: &mut Scene) {
+    pub fn roll_back_disk(&mut self, env: &mut Env) {
         let Some(copy) = self.copy.take().filter(|_| !self.retired) else { return };
-        self.crash(scene, true);
-        self.start_shown = copy.start_shown;
+        self.crash(env, true);
+        self.start_seen_by_peers = copy.start_seen_by_peers;
         self.accepted_by = Some(BTreeSet::new());
         self.disk = copy.disk;
-        self.store = Store::Repairing;
-        scene.checks.on_older_copy(self.node);
-        scene.count("older copy of a disk put back");
-        scene.mark(self.node, || "is put back to an older copy of its disk".into());
-        scene.after(STOPPED_PAUSE_US, Event::Restart(self.node));
+        self.disk_state = DiskState::Repairing;
+        env.checks.on_rollback(self.node);
+        env.count("older copy of a disk put back");
+        env.log_node(self.node, || "is put back to an older copy of its disk".into());
+        env.after(STOPPED_PAUSE_US, Event::Restart(self.node));
     }
 
-    /// Whether the process identified by `life` still runs.
-    pub(crate) fn lives(&self, life: Life) -> bool {
-        self.running.as_ref().is_some_and(|running| running.life() == life)
+    /// Whether the process identified by `pid` still runs.
+    pub(crate) fn is_alive(&self, pid: ProcessId) -> bool {
+        self.running.as_ref().is_some_and(|running| running.pid() == pid)
     }
 
     /// Performs the handshake with `other`. Returns false if the handshake must be retried.
-    pub(crate) fn connects_to(&mut self, scene: &mut Scene, other: &mut Member) -> bool {
+    pub(crate) fn connects_to(&mut self, env: &mut Env, other: &mut SimNode) -> bool {
         let (Some(running), Some(called)) = (&mut self.running, &mut other.running) else { return false };
-        if !running.connects_to(scene, called) {
+        if !running.connects_to(env, called) {
             return false;
         }
         if let Some(accepted_by) = &mut self.accepted_by {
             accepted_by.insert(other.node);
         }
         // Record the start numbers from the handshake. Skip a node with a full or failing disk, which may have failed to store its number.
-        for (disk, shown, start) in [
-            (&self.disk, &mut self.start_shown, running.start_id().number),
-            (&other.disk, &mut other.start_shown, called.start_id().number),
+        for (disk, process_identity, start) in [
+            (&self.disk, &mut self.start_seen_by_peers, running.start_id().number),
+            (&other.disk, &mut other.start_seen_by_peers, called.start_id().number),
         ] {
-            if !disk.is_troubled() {
-                *shown = start.max(*shown);
+            if !disk.has_faults() {
+                *process_identity = start.max(*process_identity);
             }
         }
         true
@@ -257,10 +257,10 @@ impl Member {
     }
 
     /// Pauses the node's tick clock. At the time `since_us`, the clock resumes at `per_mille` thousandths of its normal speed.
-    pub fn set_clock(&mut self, scene: &mut Scene, since_us: u64, per_mille: u64) {
-        self.clock.set(scene.now_us, since_us, per_mille);
+    pub fn set_clock(&mut self, env: &mut Env, since_us: u64, per_mille: u64) {
+        self.clock.set(env.now_us, since_us, per_mille);
         if let Some(running) = &mut self.running {
-            running.on_clock(scene, self.clock);
+            running.on_clock(env, self.clock);
         }
     }
 
@@ -270,9 +270,9 @@ impl Member {
     }
 
     /// Shuts the node down permanently.
-    pub fn retire(&mut self, scene: &mut Scene) {
-        self.end_older(scene);
-        self.crash(scene, true);
+    pub fn retire(&mut self, env: &mut Env) {
+        self.end_older(env);
+        self.crash(env, true);
         self.retired = true;
     }
 
@@ -287,7 +287,7 @@ impl Member {
     }
 
     /// Whether the node runs and stands for election.
-    pub fn stands(&self) -> bool {
+    pub fn is_candidate(&self) -> bool {
         self.running.as_ref().is_some_and(|running| running.raft().role() == Role::Candidate)
     }
 
@@ -305,11 +305,11 @@ impl Member {
 
     /// The node's state machine, if it runs.
     pub fn state(&self) -> Option<&Ledger> {
-        self.running.as_ref().map(Running::state)
+        self.running.as_ref().map(Process::state)
     }
 
     /// The node's applier, if the node runs.
-    pub(crate) fn applier(&self) -> Option<&Applier<Host>> {
+    pub(crate) fn applier(&self) -> Option<&Applier<CombinedMachine>> {
         self.running.as_ref().map(|running| &running.applier)
     }
 
@@ -333,27 +333,27 @@ impl Member {
             until_us if until_us > now_us + HOUR_US => Some(format!("{what} for good")),
             until_us => Some(format!("{what} until {}.{:06}", until_us / 1_000_000, until_us % 1_000_000)),
         };
-        let store = match self.store {
-            Store::Sound => None,
-            Store::Repairing => Some("its disk has lost what others have"),
-            Store::Damaged => Some("its disk was damaged"),
-            Store::Lied => Some("its disk lied about what it holds"),
-            Store::Wiped => Some("all that it ever stored was deleted"),
+        let disk_state = match self.disk_state {
+            DiskState::Healthy => None,
+            DiskState::Repairing => Some("its disk has lost what others have"),
+            DiskState::Damaged => Some("its disk was damaged"),
+            DiskState::Unreliable => Some("its disk lied about what it holds"),
+            DiskState::Wiped => Some("all that it ever stored was deleted"),
         };
         let rate = self.clock.per_mille;
         let conditions = [
-            store.map(str::to_owned),
+            disk_state.map(str::to_owned),
             until("its process stands still", self.paused_until_us),
             until("its disk stands still", self.stalled_until_us),
             until("its clock stands still", self.clock.since_us),
             (rate != 1000).then(|| format!("its clock runs at {rate} of 1000")),
-            self.steady.map(|steady| format!("its monotonic clock runs at {} of 1000", steady.per_mille)),
+            self.monotonic.map(|monotonic| format!("its monotonic clock runs at {} of 1000", monotonic.per_mille)),
             (self.wall_offset_ms != WALL_START_MS).then(|| {
                 let by_ms = self.wall_offset_ms.abs_diff(WALL_START_MS);
                 let way = if self.wall_offset_ms > WALL_START_MS { "ahead" } else { "behind" };
                 format!("its wall clock is {} h {way}", by_ms / 3_600_000)
             }),
-            self.disk.is_troubled().then(|| "its disk fails or is about to".into()),
+            self.disk.has_faults().then(|| "its disk fails or is about to".into()),
             self.retired.then(|| "it is never started again".into()),
             self.older.as_ref().map(|older| format!("it has an older process: {}", older.status_line())),
         ];
@@ -365,38 +365,38 @@ impl Member {
     ///
     /// # Errors
     /// When the log has lost durable data, or does not open although the disk is intact.
-    pub fn start(&mut self, scene: &mut Scene) -> Result<(), Violation> {
+    pub fn start(&mut self, env: &mut Env) -> Result<(), Violation> {
         if self.running.is_some() || self.bootstrapping.is_some() || self.retired {
             return Ok(());
         }
         self.starts += 1;
-        self.run(scene, Life { node: self.node, number: self.starts })
+        self.run(env, ProcessId { node: self.node, number: self.starts })
     }
 
     /// Begins the bootstrap, or opens the log if the node belongs to a cluster. `Ok(None)` if the node does not run Raft yet.
-    fn open(&mut self, scene: &mut Scene, life: Life) -> Result<Option<Running>, NotStarted> {
+    fn open(&mut self, env: &mut Env, pid: ProcessId) -> Result<Option<Process>, StartError> {
         // Give each start of the node a pseudo-random value. As in production, it distinguishes two starts with the same start number.
-        let value = hash_word(hash_word(HASH_START, life.node.get()), life.number);
-        let fresh = u128::from(life.node.get()) << 64 | u128::from(value);
-        if self.begin_bootstrap(scene, life, fresh).map_err(NotStarted::Disk)? {
+        let value = hash_word(hash_word(HASH_START, pid.node.get()), pid.number);
+        let fresh = u128::from(pid.node.get()) << 64 | u128::from(value);
+        if self.begin_bootstrap(env, pid, fresh).map_err(StartError::Disk)? {
             return Ok(None);
         }
-        if scene.voters.contains(&self.node) {
-            let owner = owner_of(&self.disk).map_err(NotStarted::Disk)?.expect("the node is bootstrapped");
-            scene.enter_cluster(self.node, owner.cluster).map_err(NotStarted::Broken)?;
+        if env.voters.contains(&self.node) {
+            let owner = owner_of(&self.disk).map_err(StartError::Disk)?.expect("the node is bootstrapped");
+            env.enter_cluster(self.node, owner.cluster).map_err(StartError::Violation)?;
         }
-        let cluster = scene.cluster.expect("nodes join only a cluster that runs");
-        if scene.is_replaced {
+        let cluster = env.cluster.expect("nodes join only a cluster that runs");
+        if env.is_replaced {
             return Ok(None);
         }
-        Running::start(life, self.disk.clone(), cluster, fresh, self.clock, scene).map(Some)
+        Process::start(pid, self.disk.clone(), cluster, fresh, self.clock, env).map(Some)
     }
 
-    fn run(&mut self, scene: &mut Scene, life: Life) -> Result<(), Violation> {
-        let (node, troubled) = (self.node, self.disk.is_troubled());
-        match self.open(scene, life) {
+    fn run(&mut self, env: &mut Env, pid: ProcessId) -> Result<(), Violation> {
+        let (node, has_faults) = (self.node, self.disk.has_faults());
+        match self.open(env, pid) {
             Ok(None) => {}
-            Ok(Some(running)) if self.store == Store::Sound && running.is_damaged() => {
+            Ok(Some(running)) if self.disk_state == DiskState::Healthy && running.is_damaged() => {
                 return Err(Violation::safety(
                     "a sound disk loses nothing",
                     running.raft().status().to_string(),
@@ -406,25 +406,25 @@ impl Member {
                 self.running = Some(running);
                 self.has_run = true;
             }
-            Err(NotStarted::Level) => scene.after(STOPPED_PAUSE_US, Event::Restart(node)),
-            Err(NotStarted::Broken(violation)) if !self.disk_lied => return Err(violation),
-            Err(NotStarted::Broken(violation)) => {
-                scene.mark(node, || format!("stays down, its disk lied: {violation}"));
-                scene.count("lie of a disk that only its peers could notice");
+            Err(StartError::Level) => env.after(STOPPED_PAUSE_US, Event::Restart(node)),
+            Err(StartError::Violation(violation)) if !self.disk_was_unreliable => return Err(violation),
+            Err(StartError::Violation(violation)) => {
+                env.log_node(node, || format!("stays down, its disk lied: {violation}"));
+                env.count("lie of a disk that only its peers could notice");
                 self.retired = true;
             }
-            Err(NotStarted::Disk(
+            Err(StartError::Disk(
                 LogError::Io { .. } | LogError::Full { .. } | LogError::NotWritable { .. },
-            )) if troubled => {
-                scene.count("start refused by a failing disk");
-                scene.after(STOPPED_PAUSE_US, Event::Restart(node));
+            )) if has_faults => {
+                env.count("start refused by a failing disk");
+                env.after(STOPPED_PAUSE_US, Event::Restart(node));
             }
-            Err(NotStarted::Disk(error)) if matches!(self.store, Store::Damaged | Store::Lied) => {
-                scene.mark(node, || format!("stays down: {error}"));
-                scene.count("start refused on a damaged disk");
+            Err(StartError::Disk(error)) if matches!(self.disk_state, DiskState::Damaged | DiskState::Unreliable) => {
+                env.log_node(node, || format!("stays down: {error}"));
+                env.count("start refused on a damaged disk");
                 self.retired = true;
             }
-            Err(NotStarted::Disk(error)) => {
+            Err(StartError::Disk(error)) => {
                 return Err(Violation::safety(
                     "a sound disk opens after any crash",
                     format!("{node}: {error}; it holds {}", self.disk.names().join(", ")),
@@ -436,7 +436,7 @@ impl Member {
 
     /// Kills the node's process. If `power` is true, the node also loses power, so unsynced data may be lost or torn. Otherwise
     /// all written data stays.
-    pub fn crash(&mut self, scene: &mut Scene, power: bool) {
+    pub fn crash(&mut self, env: &mut Env, power: bool) {
         if self.running.take().is_none() && self.bootstrapping.take().is_none() {
             return;
         }
@@ -444,16 +444,16 @@ impl Member {
             self.disk.crash();
         } else {
             // The host closes the connections of a dead process, so its peers reconnect. A host without power says nothing.
-            for from in scene.nodes.clone().into_iter().filter(|from| *from != self.node) {
+            for from in env.nodes.clone().into_iter().filter(|from| *from != self.node) {
                 for within_us in RECONNECTS_WITHIN_US {
-                    let delay_us = scene.delays.between(100, within_us);
-                    scene.after(delay_us, Event::Reconnect { from, to: self.node });
+                    let delay_us = env.delays.between(100, within_us);
+                    env.after(delay_us, Event::Reconnect { from, to: self.node });
                 }
             }
         }
         self.paused_until_us = 0;
         self.stalled_until_us = 0;
-        scene.mark(self.node, || if power { "loses its power".into() } else { "is killed".into() });
+        env.log_node(self.node, || if power { "loses its power".into() } else { "is killed".into() });
     }
 
     /// The process does nothing for a while, as under SIGSTOP. Its clocks keep running.
@@ -482,30 +482,30 @@ impl Member {
     }
 
     /// Handles a scheduled wake-up. If the node has reached its next deadline, it receives the elapsed ticks.
-    pub fn on_tick(&mut self, scene: &mut Scene, life: Life) {
-        if let Some(running) = self.process(life).and_then(|process| process.running.as_mut()) {
-            running.on_alarm(scene);
+    pub fn on_tick(&mut self, env: &mut Env, pid: ProcessId) {
+        if let Some(running) = self.process(pid).and_then(|process| process.running.as_mut()) {
+            running.on_alarm(env);
         }
     }
 
     /// Makes the node stand for election without waiting for its timeout.
-    pub fn campaign(&mut self, scene: &mut Scene) {
+    pub fn campaign(&mut self, env: &mut Env) {
         if let Some(running) = &mut self.running {
-            running.take(scene, Input::Campaign);
+            running.enqueue(env, Input::Campaign);
         }
     }
 
     /// Tells the node that `peer` refuses connections, whether or not that is true.
-    pub(crate) fn on_connection_refused(&mut self, scene: &mut Scene, peer: NodeId) {
+    pub(crate) fn on_connection_refused(&mut self, env: &mut Env, peer: NodeId) {
         if let Some(running) = &mut self.running {
-            running.take(scene, Input::ConnectionRefused { peer });
+            running.enqueue(env, Input::ConnectionRefused { peer });
         }
     }
 
     /// Delivers an operator's request for a leadership transfer or a membership change. Returns false if the node is down.
-    pub fn on_cluster(&mut self, scene: &mut Scene, request: AdminRequest) -> bool {
+    pub fn on_cluster(&mut self, env: &mut Env, request: AdminRequest) -> bool {
         match &mut self.running {
-            Some(running) => running.on_cluster(scene, request),
+            Some(running) => running.on_cluster(env, request),
             None => return false,
         }
         true
@@ -515,9 +515,9 @@ impl Member {
     ///
     /// # Errors
     /// When the frame cannot be decoded.
-    pub fn on_message(&mut self, scene: &mut Scene, frame: Frame) -> Result<(), Violation> {
-        if let Some(older) = self.older_for(scene, frame.from) {
-            return older.on_message(scene, frame);
+    pub fn on_message(&mut self, env: &mut Env, frame: Frame) -> Result<(), Violation> {
+        if let Some(older) = self.older_for(env, frame.from) {
+            return older.on_message(env, frame);
         }
         let Frame { from, kind, body, cluster } = frame;
         // Messages from and to earlier incarnations of a node are delivered, although the real transport drops most of them.
@@ -526,25 +526,25 @@ impl Member {
         };
         let message = match wire::decode(kind, body) {
             Ok(message) => message,
-            Err(_) if scene.hostile == Some(from) => return Ok(()),
+            Err(_) if env.impersonated == Some(from) => return Ok(()),
             Err(error) => {
                 let what = format!("kind {kind} from {from}: {error}");
                 return Err(Violation::safety("what was encoded decodes", what));
             }
         };
-        running.take(scene, Input::Received { from, message });
+        running.enqueue(env, Input::Received { from, message });
         Ok(())
     }
 
     /// A client's request arrives.
-    pub fn on_request(&mut self, scene: &mut Scene, request: Request) {
+    pub fn on_request(&mut self, env: &mut Env, request: Request) {
         if let Some(older) = self.older.as_mut().filter(|_| request.name.operation.is_multiple_of(2)) {
-            older.on_request(scene, request);
+            older.on_request(env, request);
         } else if let Some(running) = &mut self.running {
-            running.on_request(scene, request);
+            running.on_request(env, request);
         } else {
             let response = Response { request: request.name, kind: ResponseKind::Refused };
-            scene.after(CLIENT_DELAY_US, Event::Response(response));
+            env.after(CLIENT_DELAY_US, Event::Response(response));
         }
     }
 
@@ -552,11 +552,11 @@ impl Member {
     ///
     /// # Errors
     /// When a check fails.
-    pub fn on_work(&mut self, scene: &mut Scene, life: Life, work: Work) -> Result<(), Violation> {
-        let Some(work) = self.on_work_of_older(scene, life, work)? else { return Ok(()) };
+    pub fn on_work(&mut self, env: &mut Env, pid: ProcessId, work: Work) -> Result<(), Violation> {
+        let Some(work) = self.on_work_of_older(env, pid, work)? else { return Ok(()) };
         let (paused, stalled) = (self.paused_until_us, self.stalled_until_us);
-        let clocks = (self.clock, self.steady, self.wall_offset_ms);
-        let Some(running) = self.living(life) else { return Ok(()) };
+        let clocks = (self.clock, self.monotonic, self.wall_offset_ms);
+        let Some(running) = self.running_process(pid) else { return Ok(()) };
         let wait = match work {
             Work::Turn | Work::Apply => paused,
             Work::LogWrite
@@ -569,97 +569,97 @@ impl Member {
             | Work::ReadChunk { .. }
             | Work::StoreChunk => paused.max(stalled),
         };
-        if wait > scene.now_us {
-            scene.at(wait, Event::Work(life, work));
+        if wait > env.now_us {
+            env.at(wait, Event::Work(pid, work));
             return Ok(());
         }
         let compacts = matches!(work, Work::Compact { .. });
         let stopped = match work {
-            Work::Turn => running.turn(scene, now(scene.now_us, clocks))?,
-            Work::LogWrite => running.log_write(scene),
-            Work::LogSync => running.log_sync(scene)?,
-            Work::FetchPlan(wanted) => running.plan(scene, wanted),
-            Work::FetchRead { purpose, plan } => running.read_back(scene, purpose, &plan),
-            Work::Apply => running.apply_next(scene)?,
-            Work::SnapshotWrite => running.snapshot_write(scene),
-            Work::SnapshotFinish => running.snapshot_finish(scene),
-            Work::Compact { through, keep } => running.compact(scene, through, &keep),
-            Work::ReadChunk { to, last, chunk } => running.read_chunk(scene, to, last, chunk),
-            Work::StoreChunk => running.store_next(scene),
+            Work::Turn => running.turn(env, now(env.now_us, clocks))?,
+            Work::LogWrite => running.log_write(env),
+            Work::LogSync => running.log_sync(env)?,
+            Work::FetchPlan(wanted) => running.plan(env, wanted),
+            Work::FetchRead { purpose, plan } => running.read_back(env, purpose, &plan),
+            Work::Apply => running.apply_next(env)?,
+            Work::SnapshotWrite => running.snapshot_write(env),
+            Work::SnapshotFinish => running.snapshot_finish(env),
+            Work::Compact { through, keep } => running.compact(env, through, &keep),
+            Work::ReadChunk { to, last, chunk } => running.read_chunk(env, to, last, chunk),
+            Work::StoreChunk => running.store_next(env),
         };
         if compacts && stopped == Stopped::No {
-            self.look_at_compacted(scene)?;
+            self.check_compaction(env)?;
         }
-        self.look_at_repair(scene);
+        self.track_repair(env);
         match stopped {
             Stopped::No => {}
             Stopped::Disk => {
-                scene.count("node stopped by its disk");
-                self.crash(scene, false);
-                scene.after(STOPPED_PAUSE_US, Event::Restart(self.node));
+                env.count("node stopped by its disk");
+                self.crash(env, false);
+                env.after(STOPPED_PAUSE_US, Event::Restart(self.node));
             }
             Stopped::Level => {
-                self.crash(scene, false);
-                scene.after(STOPPED_PAUSE_US, Event::Restart(self.node));
+                self.crash(env, false);
+                env.after(STOPPED_PAUSE_US, Event::Restart(self.node));
             }
-            Stopped::Superseded => self.on_superseded(scene),
-            Stopped::Unaware => {
-                scene.count("older copy that nobody within reach could notice");
-                self.store = Store::Damaged;
-                self.retire(scene);
+            Stopped::Superseded => self.on_superseded(env),
+            Stopped::UndetectedRollback => {
+                env.count("older copy that nobody within reach could notice");
+                self.disk_state = DiskState::Damaged;
+                self.retire(env);
             }
             Stopped::Power => {
-                self.crash(scene, true);
-                scene.after(STOPPED_PAUSE_US, Event::Restart(self.node));
+                self.crash(env, true);
+                env.after(STOPPED_PAUSE_US, Event::Restart(self.node));
             }
         }
         Ok(())
     }
 
-    /// Tracks the repair of a node that has lost data, and marks its store as `Sound` when the repair is complete.
-    fn look_at_repair(&mut self, scene: &mut Scene) {
+    /// Tracks the repair of a node that has lost data, and marks its store as `Healthy` when the repair is complete.
+    fn track_repair(&mut self, env: &mut Env) {
         let Some(running) = &self.running else { return };
         let is_behind = running.raft().status().rolled_back;
-        if self.store == Store::Wiped && !is_behind {
-            scene.count("wiped node rejoined");
-            self.store = Store::Sound;
+        if self.disk_state == DiskState::Wiped && !is_behind {
+            env.count("wiped node rejoined");
+            self.disk_state = DiskState::Healthy;
         }
         // A node that joins starts as behind, without any fault.
-        if self.store == Store::Sound && is_behind && scene.voters.contains(&self.node) {
+        if self.disk_state == DiskState::Healthy && is_behind && env.voters.contains(&self.node) {
             // The node had recovered, but a late warning from a peer makes it assume data loss again, so it stops voting. Mark it
             // as `Repairing`, so that no fault damages another node meanwhile.
-            self.store = Store::Repairing;
+            self.disk_state = DiskState::Repairing;
         }
-        if self.store == Store::Repairing
+        if self.disk_state == DiskState::Repairing
             && !is_behind
             && !running.is_damaged()
             // A repair is complete only when the recovered data, such as a snapshot from a peer, is synced to disk.
-            && !scene.checks.is_damaged(self.node)
-            && !scene.checks.is_older_copy(self.node)
+            && !env.checks.is_damaged(self.node)
+            && !env.checks.is_rolled_back(self.node)
             && self.older.is_none()
             // A restored copy of a disk may have an outdated start number, even if it holds all entries. A peer that sees this number
             // makes the node stop voting. So wait until all peers have accepted the node.
-            && self.is_known_to(&scene.nodes)
+            && self.is_known_to(&env.nodes)
         {
-            scene.count("damage: all that was lost is back");
+            env.count("damage: all that was lost is back");
             self.accepted_by = None;
-            self.store = Store::Sound;
+            self.disk_state = DiskState::Healthy;
             self.was_repaired = true;
         }
     }
 
     /// Checks after a compaction that a restart would find the whole remaining log. The next real restart may come too late to reveal a loss.
-    fn look_at_compacted(&mut self, scene: &mut Scene) -> Result<(), Violation> {
+    fn check_compaction(&mut self, env: &mut Env) -> Result<(), Violation> {
         let Some(running) = &self.running else { return Ok(()) };
         self.compactions += 1;
-        let is_due = self.was_repaired || self.compactions.is_multiple_of(LOOKED_AT_EVERY);
-        if !is_due || self.disk_lied || matches!(self.store, Store::Damaged | Store::Lied) {
+        let is_due = self.was_repaired || self.compactions.is_multiple_of(COMPACTION_CHECK_INTERVAL);
+        if !is_due || self.disk_was_unreliable || matches!(self.disk_state, DiskState::Damaged | DiskState::Unreliable) {
             return Ok(());
         }
         let fork = self.disk.fork(Rng::new(1));
         fork.heal();
-        let limits = &scene.profile.limits;
-        let voters = if scene.voters.contains(&self.node) { scene.voters.as_slice() } else { &[] };
+        let limits = &env.profile.limits;
+        let voters = if env.voters.contains(&self.node) { env.voters.as_slice() } else { &[] };
         let found = storage::open(&fork, voters, limits.max_window_bytes, limits.segment_bytes);
         let (base, last) = (running.log.base(), running.log.last());
         // Ask the log, not the Raft core, how many entries are damaged. The core counts an entry as repaired even while a full disk delays its write.
@@ -679,16 +679,16 @@ impl Member {
         Err(Violation::safety("a log that was cut holds all behind the cut", what))
     }
 
-    fn living(&mut self, life: Life) -> Option<&mut Running> {
-        self.running.as_mut().filter(|running| running.life() == life)
+    fn running_process(&mut self, pid: ProcessId) -> Option<&mut Process> {
+        self.running.as_mut().filter(|running| running.pid() == pid)
     }
 }
 
 /// The monotonic time and the wall time that a node reads at the beginning of a turn.
-fn now(now_us: u64, (clock, steady, wall_offset_ms): (Clock, Option<Clock>, u64)) -> Now {
-    let shown_us = clock.shows(now_us);
-    let monotonic_us = steady.map_or(shown_us, |steady| steady.shows(now_us));
-    Now { monotonic_us, wall_ms: wall_offset_ms + shown_us / 1000 }
+fn now(now_us: u64, (clock, monotonic, wall_offset_ms): (Clock, Option<Clock>, u64)) -> Now {
+    let reading_us = clock.read(now_us);
+    let monotonic_us = monotonic.map_or(reading_us, |monotonic| monotonic.read(now_us));
+    Now { monotonic_us, wall_ms: wall_offset_ms + reading_us / 1000 }
 }
 
 /// What the wall clocks show at the start of a run: a morning in 2026.
@@ -698,7 +698,7 @@ pub const WALL_START_MS: u64 = 1_790_000_000_000;
 const HOUR_US: u64 = 3_600_000_000;
 
 /// The number of compactions between two checks that the log would survive a restart.
-const LOOKED_AT_EVERY: u64 = 16;
+const COMPACTION_CHECK_INTERVAL: u64 = 16;
 
 /// After a process has died, each peer tries to reconnect once within each of these times, in microseconds.
 const RECONNECTS_WITHIN_US: [u64; 3] = [4_000, 16_000, 64_000];

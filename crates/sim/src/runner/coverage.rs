@@ -2,7 +2,7 @@
 
 use crate::disk::{Fault, SimDisk};
 use crate::faults::class::CLASSES;
-use crate::faults::expected_of_ambushes;
+use crate::faults::expected_of_lease_attacks;
 use crate::runner::profile::DRAWN;
 use crate::world::network::NetworkCounters;
 
@@ -11,7 +11,7 @@ pub fn expected() -> Vec<&'static str> {
     let faults = CLASSES.iter().map(|class| class.name());
     let drawn = DRAWN.map(|(name, _)| name);
     let disk = DISK_FAULTS.map(|(_, name)| name);
-    faults.chain(drawn).chain(CONSEQUENCES).chain(disk).chain(expected_of_ambushes()).collect()
+    faults.chain(drawn).chain(CONSEQUENCES).chain(disk).chain(expected_of_lease_attacks()).collect()
 }
 
 /// The fault counters of a simulated disk, with their names.

@@ -8,22 +8,22 @@ use crate::world::{Report, World};
 
 /// The result of a simulation run.
 #[derive(Clone, Debug)]
-pub enum Ended {
+pub enum RunOutcome {
     /// All rules held.
-    Held(Report),
+    Passed(Report),
     /// A rule did not hold.
-    Broken(Violation),
+    Violated(Violation),
     /// The code under test panicked with this message.
     Panicked(String),
 }
 
-impl Ended {
+impl RunOutcome {
     /// Returns the process exit code for this result: 0 if all rules held, 10 for a panic, 11 for a broken safety rule, 12 if the cluster made no progress.
     pub fn exit_code(&self) -> u8 {
         match self {
-            Ended::Held(_) => 0,
-            Ended::Panicked(_) => 10,
-            Ended::Broken(violation) => match violation.kind {
+            RunOutcome::Passed(_) => 0,
+            RunOutcome::Panicked(_) => 10,
+            RunOutcome::Violated(violation) => match violation.kind {
                 ViolationKind::Safety => 11,
                 ViolationKind::Liveness => 12,
             },
@@ -33,27 +33,27 @@ impl Ended {
     /// The name of the broken rule, or the panic message. Shrinking uses it to recognise the same failure.
     pub fn rule(&self) -> &str {
         match self {
-            Ended::Held(_) => "",
-            Ended::Broken(violation) => violation.rule,
-            Ended::Panicked(message) => message,
+            RunOutcome::Passed(_) => "",
+            RunOutcome::Violated(violation) => violation.rule,
+            RunOutcome::Panicked(message) => message,
         }
     }
 
     /// The full description of the run's result.
-    pub fn story(&self) -> String {
+    pub fn describe(&self) -> String {
         match self {
-            Ended::Held(_) => "all rules held".into(),
-            Ended::Broken(violation) => violation.to_string(),
-            Ended::Panicked(message) => format!("panic: {message}"),
+            RunOutcome::Passed(_) => "all rules held".into(),
+            RunOutcome::Violated(violation) => violation.to_string(),
+            RunOutcome::Panicked(message) => format!("panic: {message}"),
         }
     }
 }
 
-/// Runs a simulation to its end. A panic in the code under test is caught and returned as `Ended::Panicked`.
-pub fn attempt(world: &mut World) -> Ended {
+/// Runs a simulation to its end. A panic in the code under test is caught and returned as `RunOutcome::Panicked`.
+pub fn run_to_end(world: &mut World) -> RunOutcome {
     match catch_unwind(AssertUnwindSafe(|| world.run())) {
-        Ok(Ok(report)) => Ended::Held(report),
-        Ok(Err(violation)) => Ended::Broken(violation),
-        Err(panic) => Ended::Panicked(format::panic(panic.as_ref())),
+        Ok(Ok(report)) => RunOutcome::Passed(report),
+        Ok(Err(violation)) => RunOutcome::Violated(violation),
+        Err(panic) => RunOutcome::Panicked(format::panic(panic.as_ref())),
     }
 }

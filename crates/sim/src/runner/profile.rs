@@ -29,7 +29,7 @@ pub struct Profile {
     /// The election priority of each initial member, in the order of the ids. Nodes without a value have the highest priority.
     pub priorities: Vec<u8>,
     /// The classes of fault.
-    pub faults: Faults,
+    pub faults: FaultRates,
     /// The seed that decides at which restart each node is upgraded to a newer binary. With 0, all nodes run the newer binary from the start.
     pub upgrade: u64,
 }
@@ -94,7 +94,7 @@ pub struct Leases {
 
 /// The fault settings of a run: the rate or size of each kind of fault. A rate of 0 disables the fault.
 #[derive(Clone, Debug, Default)]
-pub struct Faults {
+pub struct FaultRates {
     /// The mean time between two scheduled faults, in microseconds.
     pub pause_us: u64,
     /// The relative frequency of each class of fault, in the order of [`CLASSES`].
@@ -147,20 +147,20 @@ impl Profile {
                 )
             },
             priorities: draw_priorities(&mut Rng::stream(seed, "priorities")),
-            faults: Faults::draw(&mut rng, leases.draw_ambush(&mut Rng::stream(seed, "ambush")), faulty_us)
-                .with_hostile(&mut Rng::stream(seed, "hostile"))
+            faults: FaultRates::draw(&mut rng, leases.draw_attack_weight(&mut Rng::stream(seed, "ambush")), faulty_us)
+                .with_forgery(&mut Rng::stream(seed, "hostile"))
                 .with_members_or_damage(&mut Rng::stream(seed, "members"))
-                .with_foreign_logs(&mut Rng::stream(seed, "foreign logs")),
+                .with_divergent_logs(&mut Rng::stream(seed, "foreign logs")),
             upgrade: Rng::stream(seed, "upgrade").below(2) * seed,
         };
         let mut rng = Rng::stream(seed, "calm");
-        if rng.chance(CALM_PER_MILLE) { drawn.calmed(&mut rng) } else { drawn.with_absences(&mut rng) }
+        if rng.chance(CALM_PER_MILLE) { drawn.calmed(&mut rng) } else { drawn.with_outages(&mut rng) }
     }
 
     /// Enables long node outages and false hints of a dead leader, each in half of the runs. A separate random generator keeps the other settings unchanged.
-    fn with_absences(mut self, rng: &mut Rng) -> Profile {
+    fn with_outages(mut self, rng: &mut Rng) -> Profile {
         for (class, weight) in CLASSES.iter().zip(&mut self.faults.weights) {
-            if matches!(class, Class::Absence | Class::FalseRefusal) {
+            if matches!(class, Class::Outage | Class::FalseRefusal) {
                 *weight = half(rng, |rng| rng.between(1, 10));
             }
         }
@@ -175,15 +175,15 @@ impl Profile {
             // Disable snapshots, so that a returning follower catches up from log entries.
             limits.min_snapshot_log_bytes = 1 << 40;
         }
-        let faults = Faults {
+        let faults = FaultRates {
             pause_us: SECOND_US,
             weights: CLASSES
                 .iter()
-                .map(|class| u64::from(matches!(class, Class::Absence | Class::FalseRefusal)))
+                .map(|class| u64::from(matches!(class, Class::Outage | Class::FalseRefusal)))
                 .collect(),
             delay_mean_us: 500,
             sync_mean_us: CALM_SYNC_US,
-            ..Faults::default()
+            ..FaultRates::default()
         };
         let nodes = if rng.chance(700) { 3 } else { 5 };
         let priorities = Vec::new();
@@ -229,10 +229,10 @@ impl Profile {
             min_snapshot_entries: STANDARD_SNAPSHOT_ENTRIES,
             ..Limits::ordinary()
         };
-        let faults = Faults {
+        let faults = FaultRates {
             pause_us: SECOND_US,
-            // The fault `Ambush` needs leases, and this profile has none.
-            weights: CLASSES.iter().map(|class| u64::from(*class != Class::Ambush)).collect(),
+            // The fault `LeaseAttack` needs leases, and this profile has none.
+            weights: CLASSES.iter().map(|class| u64::from(*class != Class::LeaseAttack)).collect(),
             loss_per_mille: 10,
             repeat_per_mille: 10,
             straggle_per_mille: 2,
@@ -370,9 +370,9 @@ impl Leases {
         Leases { drift_percent, without: if rng.chance(250) { rng.between(1, nodes) } else { 0 } }
     }
 
-    /// Chooses the relative frequency of the fault `Ambush`, which tests leases. The frequency is high in half of the runs with leases, and 0 in all
+    /// Chooses the relative frequency of the fault `LeaseAttack`, which tests leases. The frequency is high in half of the runs with leases, and 0 in all
     /// other runs. `rng` is a separate generator, so that this choice does not affect other random settings.
-    fn draw_ambush(self, rng: &mut Rng) -> u64 {
+    fn draw_attack_weight(self, rng: &mut Rng) -> u64 {
         if self.drift_percent > 0 { half(rng, |rng| rng.between(5, 50)) } else { 0 }
     }
 
@@ -393,11 +393,11 @@ impl Leases {
     }
 }
 
-impl Faults {
-    fn draw(rng: &mut Rng, ambush: u64, faulty_us: u64) -> Faults {
-        Faults {
+impl FaultRates {
+    fn draw(rng: &mut Rng, lease_attack: u64, faulty_us: u64) -> FaultRates {
+        FaultRates {
             pause_us: rng.between(50, 2000) * 1000,
-            weights: CLASSES.iter().map(|class| draw_weight(*class, rng, ambush)).collect(),
+            weights: CLASSES.iter().map(|class| draw_weight(*class, rng, lease_attack)).collect(),
             loss_per_mille: half(rng, |rng| rng.between(1, 200)),
             repeat_per_mille: half(rng, |rng| rng.between(1, 300)),
             straggle_per_mille: half(rng, |rng| rng.between(1, 50)),
@@ -411,16 +411,16 @@ impl Faults {
     }
 
     /// Enables forged messages from one member in half of the runs. A separate random generator keeps the other settings unchanged.
-    fn with_hostile(mut self, rng: &mut Rng) -> Faults {
-        let place = CLASSES.iter().position(|class| *class == Class::Hostile).expect("it is one of them");
+    fn with_forgery(mut self, rng: &mut Rng) -> FaultRates {
+        let place = CLASSES.iter().position(|class| *class == Class::Forgery).expect("it is one of them");
         self.weights[place] = half(rng, |rng| rng.between(1, 10));
         self
     }
 
     /// In half of the runs, enables the fault that isolates a leader with many uncommitted entries. It uses a separate random generator.
-    fn with_foreign_logs(mut self, rng: &mut Rng) -> Faults {
+    fn with_divergent_logs(mut self, rng: &mut Rng) -> FaultRates {
         for (class, weight) in CLASSES.iter().zip(&mut self.weights) {
-            if *class == Class::ForeignLog {
+            if *class == Class::DivergentLog {
                 *weight = half(rng, |rng| rng.between(1, 5));
             }
         }
@@ -429,7 +429,7 @@ impl Faults {
 
     /// Enables membership changes in most runs. The other runs get extra disk damage, or often replace a disk with an older copy. These extra faults
     /// are needed for test coverage: in a run with membership changes, the simulator stops damaging disks at the first change.
-    fn with_members_or_damage(mut self, rng: &mut Rng) -> Faults {
+    fn with_members_or_damage(mut self, rng: &mut Rng) -> FaultRates {
         let mut changes = false;
         for (class, weight) in CLASSES.iter().zip(&mut self.weights) {
             if *class == Class::Members && *weight == 0 && rng.chance(600) {
@@ -442,17 +442,17 @@ impl Faults {
             // that damage disks.
             self.damage_from_us = 0;
             for (class, weight) in CLASSES.iter().zip(&mut self.weights) {
-                if class.damages() || *class == Class::Losses {
+                if class.damages() || *class == Class::Corruption {
                     *weight = 0;
                 }
-                if *class == Class::OlderCopy {
+                if *class == Class::DiskRollback {
                     *weight = 30;
                 }
             }
         } else if !changes {
             self.damage_from_us /= 2;
             for (class, weight) in CLASSES.iter().zip(&mut self.weights) {
-                if (class.damages() || *class == Class::Losses) && *weight == 0 {
+                if (class.damages() || *class == Class::Corruption) && *weight == 0 {
                     *weight = half(rng, |rng| rng.between(1, 10));
                 }
             }
@@ -532,11 +532,11 @@ const PRIORITIES: [u8; 4] = [0, 50, 100, 100];
 
 /// Draws the weight of a class of fault: its frequency relative to the other classes.
 #[expect(clippy::wildcard_enum_match_arm, reason = "some classes are drawn apart from the others")]
-fn draw_weight(class: Class, rng: &mut Rng, ambush: u64) -> u64 {
+fn draw_weight(class: Class, rng: &mut Rng, lease_attack: u64) -> u64 {
     match class {
-        Class::Ambush => ambush,
+        Class::LeaseAttack => lease_attack,
         // These fault classes get their weights later, from separate random generators.
-        Class::Hostile | Class::Absence | Class::ForeignLog | Class::FalseRefusal => 0,
+        Class::Forgery | Class::Outage | Class::DivergentLog | Class::FalseRefusal => 0,
         _ => half(rng, |rng| rng.between(1, 10)),
     }
 }

@@ -1,5 +1,5 @@
 //! Tests a user's state machine in the simulator, with the same faults and checks as the built-in workload. Every node runs the user's
-//! state machine. Start with this file; `guest.rs` erases the machine's types, and `check/guests.rs` has the rules.
+//! state machine. Start with this file; `user.rs` erases the machine's types, and `check/user_check.rs` has the rules.
 
 use std::fmt;
 use std::ops::RangeInclusive;
@@ -9,9 +9,9 @@ use bytes::Bytes;
 use quorate_replica::state_machine::{Codec, Context, MIN_FEATURE_LEVEL, StateMachine};
 
 use crate::rng::Rng;
-use crate::runner::outcome::{Ended, attempt};
+use crate::runner::outcome::{RunOutcome, run_to_end};
 use crate::runner::profile::{Profile, SECOND_US};
-use crate::workload::user_machine::{Broken, Done, Invitation, Machine};
+use crate::workload::user_machine::{FailedCheck, ApplyResult, UserFactory, Machine};
 use crate::world::trace::{LEGEND, Trace, TraceMode};
 use crate::world::{Report, World};
 
@@ -53,18 +53,18 @@ use crate::world::{Report, World};
 /// not simulated. They are detected when they affect a reply or the state, and the failure may differ when the seed is repeated.
 pub struct Simulation<S: StateMachine> {
     machine: Arc<dyn Fn() -> S + Send + Sync>,
-    command: Arc<Draw<S::Command>>,
-    state: Option<Arc<Look<S, String>>>,
-    invariant: Option<Arc<Look<S, Result<(), String>>>>,
+    command: Arc<Generate<S::Command>>,
+    state: Option<Arc<Inspect<S, String>>>,
+    invariant: Option<Arc<Inspect<S, Result<(), String>>>>,
     seeds: RangeInclusive<u64>,
     seconds: u64,
 }
 
 /// A function that generates a random command.
-type Draw<C> = dyn Fn(&mut Rng) -> C + Send + Sync;
+type Generate<C> = dyn Fn(&mut Rng) -> C + Send + Sync;
 
 /// A function that inspects a state machine.
-type Look<S, T> = dyn Fn(&S) -> T + Send + Sync;
+type Inspect<S, T> = dyn Fn(&S) -> T + Send + Sync;
 
 /// The report for the first seed that broke a rule.
 #[derive(Clone, Debug)]
@@ -74,7 +74,7 @@ pub struct Failure {
     /// How many seeds were run, this one included.
     pub runs: u64,
     /// The broken rule, the entry at which it broke, and the preceding commands.
-    pub story: String,
+    pub message: String,
     /// Whether the same seed ended in the same way when it was run once more.
     pub repeats: bool,
     /// The process exit code for this failure: 10 for a panic, 11 for a broken safety rule, 12 for no progress. The simulator's subcommands use the same codes.
@@ -165,23 +165,23 @@ where
     /// # Panics
     /// If `QUORATE_SIM_SEED` is not a number.
     pub fn run(&self) -> Result<Report, Failure> {
-        let (seeds, wanted) = self.wanted();
+        let (seeds, selected) = self.selected();
         let mut sum = Report::default();
         for (runs, seed) in (1..).zip(seeds) {
-            let (ended, trace) = self.replay(seed, if wanted { TraceMode::Keep } else { TraceMode::Off });
-            if wanted {
+            let (outcome, trace) = self.replay(seed, if selected { TraceMode::Keep } else { TraceMode::Off });
+            if selected {
                 println!("{LEGEND}");
             }
             for line in trace.lines() {
                 println!("{line}");
             }
-            match ended {
-                Ended::Held(report) => sum.add(&report),
-                Ended::Broken(_) | Ended::Panicked(_) => {
+            match outcome {
+                RunOutcome::Passed(report) => sum.add(&report),
+                RunOutcome::Violated(_) | RunOutcome::Panicked(_) => {
                     let (again, _) = self.replay(seed, TraceMode::Off);
-                    let story = ended.story();
-                    let repeats = again.story() == story;
-                    return Err(Failure { seed, runs, story, repeats, exit_code: ended.exit_code() });
+                    let message = outcome.describe();
+                    let repeats = again.describe() == message;
+                    return Err(Failure { seed, runs, message, repeats, exit_code: outcome.exit_code() });
                 }
             }
         }
@@ -189,15 +189,15 @@ where
     }
 
     /// Runs one seed. Returns its result and its trace.
-    pub fn replay(&self, seed: u64, mode: TraceMode) -> (Ended, Trace) {
+    pub fn replay(&self, seed: u64, mode: TraceMode) -> (RunOutcome, Trace) {
         let profile = Profile::draw(seed).lasting(self.seconds * SECOND_US);
-        let mut world = World::with_profile(seed, profile, mode).with_guest(seed, &self.invitation());
-        let ended = attempt(&mut world);
-        (ended, world.trace().clone())
+        let mut world = World::with_profile(seed, profile, mode).with_user_machine(seed, &self.factory());
+        let outcome = run_to_end(&mut world);
+        (outcome, world.trace().clone())
     }
 
     /// Returns the seeds to run, and `true` if they come from the environment variable `QUORATE_SIM_SEED`.
-    fn wanted(&self) -> (RangeInclusive<u64>, bool) {
+    fn selected(&self) -> (RangeInclusive<u64>, bool) {
         match std::env::var(SEED_VARIABLE) {
             Ok(text) => {
                 let seed = text.parse().expect("QUORATE_SIM_SEED is the number that a failure names");
@@ -209,7 +209,7 @@ where
 
     /// A one-line summary of all runs.
     fn summary(&self, report: &Report) -> String {
-        let (seeds, _) = self.wanted();
+        let (seeds, _) = self.selected();
         format!(
             "seeds {} to {}: all rules held; {} commands answered under {} leaders in {} simulated seconds",
             seeds.start(),
@@ -221,7 +221,7 @@ where
     }
 
     /// Wraps the user's state machine and command generator in functions on bytes, for the simulator.
-    fn invitation(&self) -> Invitation {
+    fn factory(&self) -> UserFactory {
         let (fresh, command) = (self.machine.clone(), self.command.clone());
         let (state, invariant) = (self.state.clone(), self.invariant.clone());
         let machine = move |snapshot: Option<&[u8]>| {
@@ -236,11 +236,11 @@ where
             });
             Ok((machine, wake_at_ms))
         };
-        Invitation {
+        UserFactory {
             machine: Arc::new(machine),
-            command: Arc::new(move |chance| encoded(&command(chance))),
-            show_command: shown::<S::Command>,
-            show_reply: shown::<S::Reply>,
+            command: Arc::new(move |rng| encoded(&command(rng))),
+            show_command: debug_text::<S::Command>,
+            show_reply: debug_text::<S::Reply>,
         }
     }
 }
@@ -248,7 +248,7 @@ where
 impl fmt::Display for Failure {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let seed = self.seed;
-        writeln!(f, "seed {seed}: {}", self.story)?;
+        writeln!(f, "seed {seed}: {}", self.message)?;
         if self.repeats {
             writeln!(f, "run once more, it ends in the same way; seeds run: {}", self.runs)?;
         } else {
@@ -269,19 +269,19 @@ fn apply<S: StateMachine>(
     machine: &mut S,
     context: &Context,
     command: Option<&Bytes>,
-    state: Option<&Look<S, String>>,
-    invariant: Option<&Look<S, Result<(), String>>>,
-) -> Done {
+    state: Option<&Inspect<S, String>>,
+    invariant: Option<&Inspect<S, Result<(), String>>>,
+) -> ApplyResult {
     let reply = match command.map(|bytes| decoded(COMMAND_RULE, bytes)) {
         Some(Ok(command)) => Some(encoded(&machine.apply(context, command))),
-        Some(Err(broken)) => return Done { broken: Some(broken), ..Done::default() },
+        Some(Err(broken)) => return ApplyResult { broken: Some(broken), ..ApplyResult::default() },
         None => {
             machine.wake(context);
             None
         }
     };
     let mut broken = reply.as_ref().and_then(|reply| decoded::<S::Reply>(REPLY_RULE, reply).err());
-    let mut breaks = |rule, what| broken = Some(Broken { rule, what });
+    let mut breaks = |rule, what| broken = Some(FailedCheck { rule, what });
     let mut snapshot = Vec::new();
     if let Err(error) = machine.snapshot(MIN_FEATURE_LEVEL)(&mut snapshot) {
         breaks("a snapshot can be written", error.to_string());
@@ -291,15 +291,15 @@ fn apply<S: StateMachine>(
     }
     let snapshot = Bytes::from(snapshot);
     let state = state.map_or_else(|| snapshot.clone(), |state| state(machine).into());
-    Done { reply, wake_at_ms: machine.wake_at_ms(), snapshot, state, broken }
+    ApplyResult { reply, wake_at_ms: machine.wake_at_ms(), snapshot, state, broken }
 }
 
 /// Decodes a command or a reply, and checks that encoding it again gives the same bytes.
-fn decoded<C: Codec>(rule: &'static str, bytes: &Bytes) -> Result<C, Broken> {
+fn decoded<C: Codec>(rule: &'static str, bytes: &Bytes) -> Result<C, FailedCheck> {
     match C::decode(bytes) {
         Ok(value) if encoded(&value) == *bytes => Ok(value),
-        Ok(_) => Err(Broken { rule, what: "written once more, its bytes differ".into() }),
-        Err(error) => Err(Broken { rule, what: error.to_string() }),
+        Ok(_) => Err(FailedCheck { rule, what: "written once more, its bytes differ".into() }),
+        Err(error) => Err(FailedCheck { rule, what: error.to_string() }),
     }
 }
 
@@ -309,7 +309,7 @@ fn encoded<C: Codec>(value: &C) -> Bytes {
     bytes.into()
 }
 
-fn shown<C: Codec + fmt::Debug>(bytes: &Bytes) -> String {
+fn debug_text<C: Codec + fmt::Debug>(bytes: &Bytes) -> String {
     C::decode(bytes).map_or_else(|error| format!("undecodable ({error})"), |value| format!("{value:?}"))
 }
 

@@ -14,13 +14,13 @@ use quorate_replica::state_machine::Codec;
 use crate::check::{Violation, jobs, versions};
 use crate::rng::Rng;
 use crate::runner::profile::SECOND_US;
-use crate::workload::combined::Carried;
+use crate::workload::combined::Combined;
 use crate::workload::ledger::{Append, Appended, Ledger, SHARED};
 use crate::workload::request::{
     CLIENT_DELAY_US, ClientId, Request, RequestKind, RequestName, Response, ResponseKind,
 };
-use crate::workload::user_machine::{Invitation, Wishes};
-use crate::world::env::Scene;
+use crate::workload::user_machine::{UserFactory, CommandGenerator};
+use crate::world::env::Env;
 use crate::world::event::Event;
 
 /// A simulated client that sends writes and reads, and checks the answers.
@@ -28,7 +28,7 @@ use crate::world::event::Event;
 pub struct Client {
     id: ClientId,
     rng: Rng,
-    doing: Doing,
+    activity: Activity,
     /// Whether the client uses a session, or a key for each command.
     uses_session: bool,
     /// Each client appends values to its own list in the test state machine. If this flag is true, each such write also carries a command for the
@@ -46,13 +46,13 @@ pub struct Client {
     /// How many sessions the client has given up.
     sessions_left: u64,
     /// A write that has to be sent again as a new request.
-    again: Option<Again>,
+    resend: Option<Resend>,
     /// Values for the shared list that the cluster did not accept. They must never appear in that list.
     not_accepted: Vec<u64>,
     /// The sequence number of the client's most recently scheduled wake-up. The client ignores wake-ups with lower numbers.
     alarm: u64,
     /// The first answer of each operation: every later one must be the same.
-    answers: BTreeMap<u64, Bytes>,
+    replies: BTreeMap<u64, Bytes>,
     acknowledged: Vec<u64>,
     /// Each client appends values to its own list in the test state machine. This is the last value that this client has sent for its list.
     value_last: u64,
@@ -67,7 +67,7 @@ pub struct Client {
     /// The newest acknowledged version of the declared machine `versioned`, as of the start of the client's current operation.
     version_floor: u64,
     /// Generates the client's commands for the user's state machine, if the run has one.
-    wishes: Option<Wishes>,
+    user_commands: Option<CommandGenerator>,
     /// The number of the client's last operation. The client stops when that operation is answered.
     operation_final: Option<u64>,
 }
@@ -75,15 +75,15 @@ pub struct Client {
 /// An append to the client's own list that got no reply and may need a retry under a new request id. The cluster cannot
 /// deduplicate such a retry, so the client first makes sure that the original request was not applied and never will be.
 #[derive(Clone, PartialEq, Eq, Debug)]
-struct Again {
+struct Resend {
     body: Bytes,
     /// Whether the client must read its list before it retries the append, to find out if the original request was applied.
-    looks: bool,
+    reads_first: bool,
 }
 
 #[derive(Clone, PartialEq, Eq, Debug)]
-enum Doing {
-    Resting,
+enum Activity {
+    Idle,
     Proposing(CommandEnvelope),
     /// The client waits for a read of a list's length. The result must be at least `list_len`, the number of appends known to be acknowledged.
     Reading {
@@ -101,7 +101,7 @@ impl Client {
         Client {
             id,
             rng,
-            doing: Doing::Resting,
+            activity: Activity::Idle,
             uses_session,
             moves_machine,
             operation: 0,
@@ -110,10 +110,10 @@ impl Client {
             copies: (0, 0),
             sequence: 0,
             sessions_left: 0,
-            again: None,
+            resend: None,
             not_accepted: Vec::new(),
             alarm: 0,
-            answers: BTreeMap::new(),
+            replies: BTreeMap::new(),
             acknowledged: Vec::new(),
             value_last: 0,
             shared_len: 0,
@@ -121,21 +121,21 @@ impl Client {
             versions: Rng::stream(seed, &format!("versions of client {}", id.0)),
             jobs: Rng::stream(seed, &format!("jobs of client {}", id.0)),
             version_floor: 0,
-            wishes: None,
+            user_commands: None,
             operation_final: None,
         }
     }
 
     /// From now on, each write of this client also carries a command for the user's state machine.
-    pub(crate) fn invite(&mut self, seed: u64, invitation: &Invitation) {
+    pub(crate) fn add_user_commands(&mut self, seed: u64, factory: &UserFactory) {
         let rng = Rng::stream(seed, &format!("wishes of client {}", self.id.0));
-        self.wishes = Some(Wishes { invitation: invitation.clone(), rng });
+        self.user_commands = Some(CommandGenerator { factory: factory.clone(), rng });
     }
 
     /// Schedules the client's first operation.
-    pub fn start(&mut self, scene: &mut Scene) {
-        self.operation_final = Some(scene.profile.max_operations);
-        self.rest(scene);
+    pub fn start(&mut self, env: &mut Env) {
+        self.operation_final = Some(env.profile.max_operations);
+        self.idle(env);
     }
 
     /// Makes the client stop after one more operation, or earlier if it reaches its limit of operations.
@@ -151,72 +151,72 @@ impl Client {
 
     /// A description of the client's open operation, if it has one.
     pub fn waits_for(&self) -> Option<String> {
-        let waits = self.doing != Doing::Resting;
+        let waits = self.activity != Activity::Idle;
         waits.then(|| {
             let times = self.attempts;
             format!(
                 "{} waits for operation {}, asked {times} times: {}",
                 self.label(),
                 self.operation,
-                self.doing.in_words()
+                self.activity.describe()
             )
         })
     }
 
     /// Whether the client has finished its last operation.
     pub fn is_done(&self) -> bool {
-        self.doing == Doing::Resting && self.operation_final.is_some_and(|last| self.operation >= last)
+        self.activity == Activity::Idle && self.operation_final.is_some_and(|last| self.operation >= last)
     }
 
     /// Called when the client's timer fires. The client begins its next operation, or retries its unanswered operation.
-    pub fn on_wake(&mut self, scene: &mut Scene, alarm: u64) {
+    pub fn on_wake(&mut self, env: &mut Env, alarm: u64) {
         if alarm != self.alarm || self.is_done() {
             return;
         }
-        if self.doing == Doing::Resting {
-            self.begin(scene);
+        if self.activity == Activity::Idle {
+            self.begin(env);
         } else if self.gives_up() {
-            scene.count("client gave up a request");
-            scene.recorder.on_given_up(self.id);
-            self.begin(scene);
+            env.count("client gave up a request");
+            env.recorder.on_given_up(self.id);
+            self.begin(env);
         } else {
-            scene.count("client repeated a request");
+            env.count("client repeated a request");
         }
-        self.attempt(scene);
+        self.attempt(env);
     }
 
     /// Decides at random whether the client abandons its pending append to the shared list. The append may still take effect
     /// later. Appends to the client's own list are never abandoned, because that list must hold consecutive values.
     fn gives_up(&mut self) -> bool {
-        let is_shared = match &self.doing {
-            Doing::Resting | Doing::Reading { .. } => false,
-            Doing::Proposing(envelope) => sent(envelope).is_some_and(|append| append.client == SHARED),
+        let is_shared = match &self.activity {
+            Activity::Idle | Activity::Reading { .. } => false,
+            Activity::Proposing(envelope) => sent(envelope).is_some_and(|append| append.client == SHARED),
         };
         is_shared && self.rng.chance(100)
     }
 
-    fn begin(&mut self, scene: &mut Scene) {
+    fn begin(&mut self, env: &mut Env) {
         self.operation += 1;
         self.attempts = 0;
-        (self.began_us, self.copies) = (scene.now_us, (0, 0));
-        let looks = self.again.as_ref().is_some_and(|again| again.looks);
-        if looks || (self.operation > 1 && self.rng.chance(300)) {
-            let floor = scene.checks.linearizable.floor();
-            let list = if looks || self.rng.chance(500) {
+        (self.began_us, self.copies) = (env.now_us, (0, 0));
+        let reads_first = self.resend.as_ref().is_some_and(|resend| resend.reads_first);
+        if reads_first || (self.operation > 1 && self.rng.chance(300)) {
+            let floor = env.checks.linearizable.floor();
+            let list = if reads_first || self.rng.chance(500) {
                 self.id.0
             } else {
-                u32::try_from(self.rng.below(u64::from(scene.profile.clients) + 1)).expect("few clients")
+                u32::try_from(self.rng.below(u64::from(env.profile.clients) + 1)).expect("few clients")
             };
             let list_len = if list == self.id.0 { self.acknowledged.len() } else { 0 };
-            self.doing = Doing::Reading { floor, list, list_len };
-            scene.recorder.on_read(self.id, list);
+            self.activity = Activity::Reading { floor, list, list_len };
+            env.recorder.on_read(self.id, list);
             return;
         }
-        let command = self.next_command(scene);
-        self.doing = Doing::Proposing(command);
+        let command = self.next_command(env);
+        self.activity = Activity::Proposing(command);
     }
 
-    fn next_command(&mut self, scene: &mut Scene) -> CommandEnvelope {
+    fn next_command(&mut self, env: &mut Env) -> CommandEnvelope {
         let session = u128::from(self.sessions_left) << 64 | u128::from(self.id.0 + 1);
         if self.uses_session && self.sequence == 0 {
             self.sequence = 1;
@@ -227,17 +227,17 @@ impl Client {
                 ..CommandEnvelope::default()
             };
         }
-        let body = match self.again.take() {
-            Some(again) => again.body,
+        let body = match self.resend.take() {
+            Some(resend) => resend.body,
             None => {
-                let own = if self.rng.chance(200) { self.next_shared(scene) } else { self.next_own(scene) };
-                let guest = self.wishes.as_mut().map(Wishes::next_command);
+                let builtin = if self.rng.chance(200) { self.next_shared(env) } else { self.next_own(env) };
+                let user = self.user_commands.as_mut().map(CommandGenerator::next_command);
                 let mut body = Vec::new();
-                Carried { own, guest }.encode(&mut body);
+                Combined { builtin, user }.encode(&mut body);
                 body.into()
             }
         };
-        scene.recorder.on_append(self.id, &appends(&body));
+        env.recorder.on_append(self.id, &appends(&body));
         let request_id = if self.uses_session {
             let sequence = self.sequence;
             self.sequence += 1;
@@ -252,14 +252,14 @@ impl Client {
 
     /// Builds the client's next write. The write appends a value to the client's own list in the test state machine. It may also carry a command for
     /// the declared machine `lifecycle` or `jobs`.
-    fn next_own(&mut self, scene: &Scene) -> Append {
+    fn next_own(&mut self, env: &Env) -> Append {
         self.value_last += 1;
         let command = if self.moves_machine {
             Some(self.machine_command())
         } else {
             // Send job commands only if `max_pending_bytes` is large enough for the command that defines the machine `jobs`.
-            let has_room = scene.profile.limits.max_pending_bytes > DEFINITION_BYTES;
-            has_room.then(|| jobs::next_command(&mut self.jobs, scene.checks.jobs.newest()))
+            let fits = env.profile.limits.max_pending_bytes > DEFINITION_BYTES;
+            fits.then(|| jobs::next_command(&mut self.jobs, env.checks.jobs.newest()))
         };
         Append { client: self.id.0, value: self.value_last, command }
     }
@@ -267,12 +267,12 @@ impl Client {
     /// Builds the client's next shared write, which has two parts:
     /// - A value to append to the list that all clients share.
     /// - A command for a declared machine: usually a random, often invalid event for the shared `lifecycle` instance.
-    fn next_shared(&mut self, scene: &Scene) -> Append {
+    fn next_shared(&mut self, env: &Env) -> Append {
         self.shared_len += 1;
         let value = u64::from(self.id.0) << 32 | self.shared_len;
         // Use the machine `versioned` only if `max_pending_bytes` is large enough for the command that defines it.
-        if scene.profile.limits.max_pending_bytes > DEFINITION_BYTES && self.versions.chance(300) {
-            return Append { client: SHARED, value, command: Some(self.next_versioned(scene)) };
+        if env.profile.limits.max_pending_bytes > DEFINITION_BYTES && self.versions.chance(300) {
+            return Append { client: SHARED, value, command: Some(self.next_versioned(env)) };
         }
         let (machine, id) = ("lifecycle".to_string(), "shared".to_string());
         let command = if self.shared_revision == 0 {
@@ -294,8 +294,8 @@ impl Client {
     }
 
     /// A command that defines the next version of the machine `versioned`, or creates an instance of that machine.
-    fn next_versioned(&mut self, scene: &Scene) -> Command {
-        self.version_floor = scene.checks.versions.newest();
+    fn next_versioned(&mut self, env: &Env) -> Command {
+        self.version_floor = env.checks.versions.newest();
         if self.version_floor == 0 || self.versions.chance(400) {
             return versions::define(self.version_floor + 1);
         }
@@ -327,113 +327,113 @@ impl Client {
     }
 
     /// Sends the client's current operation to a random node. In 5% of the calls, also sends a duplicate request.
-    fn attempt(&mut self, scene: &mut Scene) {
-        let kind = match &self.doing {
-            Doing::Resting => return,
-            Doing::Proposing(command) => {
-                let age_ms = (scene.now_us - self.began_us) / 1_000;
+    fn attempt(&mut self, env: &mut Env) {
+        let kind = match &self.activity {
+            Activity::Idle => return,
+            Activity::Proposing(command) => {
+                let age_ms = (env.now_us - self.began_us) / 1_000;
                 // Some clients share a principal, and some have their own.
                 let principal = PrincipalId(u64::from(self.id.0 % 3));
                 RequestKind::Propose(CommandEnvelope { age_ms, principal, ..command.clone() })
             }
-            Doing::Reading { list, .. } => RequestKind::Read { list: *list },
+            Activity::Reading { list, .. } => RequestKind::Read { list: *list },
         };
         let name = RequestName { client: self.id, operation: self.operation };
         let copies = if self.rng.chance(50) { 2 } else { 1 };
         self.copies.0 += copies;
-        let asked = scene.asked();
+        let asked = env.client_targets();
         for _ in 0..copies {
             let node: NodeId = *self.rng.pick(&asked).expect("a cluster has members");
-            scene.tell(self.id, || {
-                format!("-> {node} operation {} {}", name.operation, self.doing.in_words())
+            env.log_client(self.id, || {
+                format!("-> {node} operation {} {}", name.operation, self.activity.describe())
             });
             let request = Box::new(Request { name, kind: kind.clone() });
-            scene.after(CLIENT_DELAY_US, Event::Request { node, request });
+            env.after(CLIENT_DELAY_US, Event::Request { node, request });
         }
         // Exponential backoff: without it, retries would overload a slow cluster.
-        let timeout_us = scene.profile.limits.client_timeout_us << self.attempts.min(MAX_TIMEOUT_DOUBLINGS);
+        let timeout_us = env.profile.limits.client_timeout_us << self.attempts.min(MAX_TIMEOUT_DOUBLINGS);
         self.attempts += 1;
-        self.set_alarm(scene, timeout_us.min(MAX_TIMEOUT_US));
+        self.set_alarm(env, timeout_us.min(MAX_TIMEOUT_US));
     }
 
     /// Handles a response, which may belong to an earlier operation.
     ///
     /// # Errors
     /// When the response breaks a safety rule.
-    pub fn on_response(&mut self, scene: &mut Scene, response: Response) -> Result<(), Violation> {
-        scene.tell(self.id, || {
-            format!("<- operation {} {}", response.request.operation, response.kind.in_words())
+    pub fn on_response(&mut self, env: &mut Env, response: Response) -> Result<(), Violation> {
+        env.log_client(self.id, || {
+            format!("<- operation {} {}", response.request.operation, response.kind.describe())
         });
         let operation = response.request.operation;
-        let is_open = operation == self.operation && self.doing != Doing::Resting;
+        let is_open = operation == self.operation && self.activity != Activity::Idle;
         match response.kind {
-            ResponseKind::Proposed(Ok(_)) if is_open && self.loses_answer(scene) => {
-                scene.count("client repeated a request after the time of its key");
-                self.set_alarm(scene, LOST_ANSWER_US);
+            ResponseKind::Proposed(Ok(_)) if is_open && self.loses_response(env) => {
+                env.count("client repeated a request after the time of its key");
+                self.set_alarm(env, LOST_RESPONSE_US);
                 Ok(())
             }
-            ResponseKind::Proposed(Ok(reply)) => self.on_reply(scene, operation, reply, is_open),
-            ResponseKind::Proposed(Err(error)) if is_open => self.on_error(scene, &error),
+            ResponseKind::Proposed(Ok(reply)) => self.on_reply(env, operation, reply, is_open),
+            ResponseKind::Proposed(Err(error)) if is_open => self.on_error(env, &error),
             ResponseKind::Refused if is_open => {
-                self.on_not_accepted(scene);
+                self.on_not_accepted(env);
                 Ok(())
             }
-            ResponseKind::Read { saw, list_len } if is_open => self.on_read(scene, saw, list_len),
+            ResponseKind::Read { saw, list_len } if is_open => self.on_read(env, saw, list_len),
             ResponseKind::Proposed(Err(_)) | ResponseKind::Refused | ResponseKind::Read { .. } => Ok(()),
         }
     }
 
     /// Decides at random whether a client without a session drops a reply, as if it had crashed. It then retries later than
     /// `KEY_DELAY_MS`, the time for which a retry with the same request key is always safe.
-    fn loses_answer(&mut self, scene: &Scene) -> bool {
-        let has_time = scene.now_us + LOST_ANSWER_US + 5 * SECOND_US < scene.profile.faulty_us;
+    fn loses_response(&mut self, env: &Env) -> bool {
+        let has_time = env.now_us + LOST_RESPONSE_US + 5 * SECOND_US < env.profile.faulty_us;
         has_time && !self.uses_session && self.rng.chance(5)
     }
 
     fn on_reply(
         &mut self,
-        scene: &mut Scene,
+        env: &mut Env,
         operation: u64,
         reply: Bytes,
         is_open: bool,
     ) -> Result<(), Violation> {
-        if let Some(first) = self.answers.get(&operation).filter(|first| **first != reply) {
-            let (first, later) = (in_words(first), in_words(&reply));
+        if let Some(first) = self.replies.get(&operation).filter(|first| **first != reply) {
+            let (first, later) = (describe(first), describe(&reply));
             let what = format!("operation {operation} of {}: first {first}; later {later}", self.label());
             return Err(Violation::safety("the same request gets the same answer", what));
         }
         if !is_open {
             return Ok(());
         }
-        if let Doing::Proposing(CommandEnvelope { kind: CommandKind::User, body, .. }) = &self.doing {
-            let asked = Carried::<Append>::decode(body);
-            let decoded = asked.and_then(|asked| Ok((asked.own, Carried::<Appended>::decode(&reply)?)));
-            let Ok((append, Carried { own: appended, guest })) = decoded else {
+        if let Activity::Proposing(CommandEnvelope { kind: CommandKind::User, body, .. }) = &self.activity {
+            let asked = Combined::<Append>::decode(body);
+            let decoded = asked.and_then(|asked| Ok((asked.builtin, Combined::<Appended>::decode(&reply)?)));
+            let Ok((append, Combined { builtin: appended, user })) = decoded else {
                 return self.broken("an answer decodes", operation);
             };
-            if let (Some(guests), Some(reply)) = (&scene.guests, guest) {
-                guests.on_acknowledged(&self.label(), appended.entry.index, &reply)?;
+            if let (Some(user_check), Some(reply)) = (&env.user_check, user) {
+                user_check.on_acknowledged(&self.label(), appended.entry.index, &reply)?;
             }
             if let (Some(command), Some(reply)) = (&append.command, &appended.reply)
                 && is_versioned(command)
             {
-                scene.checks.versions.on_reply(self.version_floor, reply)?;
+                env.checks.versions.on_reply(self.version_floor, reply)?;
             } else if append.client == SHARED {
                 self.shared_revision = shared_revision(&appended).unwrap_or(self.shared_revision);
-            } else if appended.position + 1 == append.value && moved_as_wished(&append, &appended) {
+            } else if appended.position + 1 == append.value && has_expected_revision(&append, &appended) {
                 self.acknowledged.push(append.value);
             } else {
                 return self.broken("the writes of one client are applied in their order", operation);
             }
-            scene.recorder.on_appended(self.id, &appended);
-            scene.checks.linearizable.on_acknowledged(appended.entry.index);
+            env.recorder.on_appended(self.id, &appended);
+            env.checks.linearizable.on_acknowledged(appended.entry.index);
         }
-        self.answers.insert(operation, reply);
-        self.rest(scene);
+        self.replies.insert(operation, reply);
+        self.idle(env);
         Ok(())
     }
 
-    fn on_error(&mut self, scene: &mut Scene, error: &ProposeError) -> Result<(), Violation> {
+    fn on_error(&mut self, env: &mut Env, error: &ProposeError) -> Result<(), Violation> {
         match error {
             ProposeError::NoLeader { .. }
             | ProposeError::Overloaded
@@ -441,15 +441,15 @@ impl Client {
             | ProposeError::Removed
             | ProposeError::Stopped { sent: false } => {
                 assert!(error.applied() == WasApplied::No, "what the API promises of {error:?}");
-                self.on_not_accepted(scene);
+                self.on_not_accepted(env);
                 Ok(())
             }
             ProposeError::TimedOut | ProposeError::Stopped { sent: true } => {
-                self.pause(scene);
+                self.pause(env);
                 Ok(())
             }
             ProposeError::RequestIdExpired | ProposeError::SessionUnknown => {
-                self.on_forgotten(scene);
+                self.on_forgotten(env);
                 Ok(())
             }
             _ => self.broken(
@@ -461,67 +461,67 @@ impl Client {
 
     /// Handles the response "not accepted". The client usually retries the same request. If every attempt got this response, the
     /// write can never be applied; to test that guarantee, the client then sometimes abandons the request id.
-    fn on_not_accepted(&mut self, scene: &mut Scene) {
+    fn on_not_accepted(&mut self, env: &mut Env) {
         self.copies.1 += 1;
-        let Doing::Proposing(CommandEnvelope { kind: CommandKind::User, body, .. }) = &self.doing else {
-            return self.pause(scene);
+        let Activity::Proposing(CommandEnvelope { kind: CommandKind::User, body, .. }) = &self.activity else {
+            return self.pause(env);
         };
         if self.copies.0 != self.copies.1 || !self.rng.chance(100) {
-            return self.pause(scene);
+            return self.pause(env);
         }
         let (body, append) = (body.clone(), appends(body));
-        scene.count("client sent a refused write as a new request");
+        env.count("client sent a refused write as a new request");
         if append.client == SHARED {
             self.not_accepted.push(append.value);
         } else {
-            self.again = Some(Again { body, looks: false });
+            self.resend = Some(Resend { body, reads_first: false });
         }
-        self.end_without_reply(scene);
-        self.rest(scene);
+        self.end_without_reply(env);
+        self.idle(env);
     }
 
     /// Called when the cluster answers that it has forgotten the outcome of a write. If the write appends to a list that only this client writes, the
     /// client then reads that list to learn the outcome. A client without a session waits before this read, because a delayed copy of the write may
     /// still be applied.
-    fn on_forgotten(&mut self, scene: &mut Scene) {
-        let Doing::Proposing(envelope) = &self.doing else { unreachable!("only writes are forgotten") };
-        let (is_key, own) = (matches!(envelope.request_id, Some(RequestId::Key(_))), sent(envelope));
-        let own = own.filter(|append| append.client != SHARED);
-        if own.is_some() {
-            self.again = Some(Again { body: envelope.body.clone(), looks: true });
+    fn on_forgotten(&mut self, env: &mut Env) {
+        let Activity::Proposing(envelope) = &self.activity else { unreachable!("only writes are forgotten") };
+        let (is_key, builtin) = (matches!(envelope.request_id, Some(RequestId::Key(_))), sent(envelope));
+        let builtin = builtin.filter(|append| append.client != SHARED);
+        if builtin.is_some() {
+            self.resend = Some(Resend { body: envelope.body.clone(), reads_first: true });
         }
         if !is_key {
             (self.sequence, self.sessions_left) = (0, self.sessions_left + 1);
         }
-        scene.count("client was told that its request is forgotten");
-        self.end_without_reply(scene);
-        self.set_alarm(scene, if is_key { KEY_DELAY_MS * 1_000 } else { BURST_PAUSE_US });
+        env.count("client was told that its request is forgotten");
+        self.end_without_reply(env);
+        self.set_alarm(env, if is_key { KEY_DELAY_MS * 1_000 } else { BURST_PAUSE_US });
     }
 
-    fn end_without_reply(&mut self, scene: &mut Scene) {
-        scene.recorder.on_given_up(self.id);
-        self.doing = Doing::Resting;
+    fn end_without_reply(&mut self, env: &mut Env) {
+        env.recorder.on_given_up(self.id);
+        self.activity = Activity::Idle;
     }
 
-    fn on_read(&mut self, scene: &mut Scene, saw: Index, list_len: usize) -> Result<(), Violation> {
-        let Doing::Reading { floor, list_len: known, .. } = self.doing else {
+    fn on_read(&mut self, env: &mut Env, saw: Index, list_len: usize) -> Result<(), Violation> {
+        let Activity::Reading { floor, list_len: known, .. } = self.activity else {
             return self.broken("a read is answered as a read", self.operation);
         };
-        scene.checks.linearizable.on_read(self.id, floor, saw)?;
+        env.checks.linearizable.on_read(self.id, floor, saw)?;
         if list_len < known {
             return self.broken("a read shows all that was acknowledged to its client", self.operation);
         }
-        scene.recorder.on_read_answered(self.id, list_len);
-        if let Some(again) = self.again.as_mut().filter(|again| again.looks) {
-            let value = appends(&again.body).value;
-            again.looks = false;
+        env.recorder.on_read_completed(self.id, list_len);
+        if let Some(resend) = self.resend.as_mut().filter(|resend| resend.reads_first) {
+            let value = appends(&resend.body).value;
+            resend.reads_first = false;
             if list_len as u64 >= value {
-                scene.count("client found a forgotten write");
+                env.count("client found a forgotten write");
                 self.acknowledged.push(value);
-                self.again = None;
+                self.resend = None;
             }
         }
-        self.rest(scene);
+        self.idle(env);
         Ok(())
     }
 
@@ -562,27 +562,27 @@ impl Client {
     }
 
     fn broken(&self, rule: &'static str, operation: u64) -> Result<(), Violation> {
-        let what = format!("operation {operation} of {}: {}", self.label(), self.doing.in_words());
+        let what = format!("operation {operation} of {}: {}", self.label(), self.activity.describe());
         Err(Violation::safety(rule, what))
     }
 
-    fn rest(&mut self, scene: &mut Scene) {
-        self.doing = Doing::Resting;
-        let limits = &scene.profile.limits;
+    fn idle(&mut self, env: &mut Env) {
+        self.activity = Activity::Idle;
+        let limits = &env.profile.limits;
         let in_burst = !(self.operation + 1).is_multiple_of(limits.client_burst_len);
         let mean_us = if in_burst { BURST_PAUSE_US } else { limits.client_pause_us };
         let pause_us = self.rng.exponential(mean_us);
-        self.set_alarm(scene, pause_us);
+        self.set_alarm(env, pause_us);
     }
 
-    fn pause(&mut self, scene: &mut Scene) {
+    fn pause(&mut self, env: &mut Env) {
         let pause_us = self.rng.between(1_000, 50_000);
-        self.set_alarm(scene, pause_us);
+        self.set_alarm(env, pause_us);
     }
 
-    fn set_alarm(&mut self, scene: &mut Scene, delay_us: u64) {
+    fn set_alarm(&mut self, env: &mut Env, delay_us: u64) {
         self.alarm += 1;
-        scene.after(delay_us, Event::Wake { client: self.id, alarm: self.alarm });
+        env.after(delay_us, Event::Wake { client: self.id, alarm: self.alarm });
     }
 
     fn label(&self) -> String {
@@ -590,39 +590,39 @@ impl Client {
     }
 }
 
-impl Doing {
-    fn in_words(&self) -> String {
+impl Activity {
+    fn describe(&self) -> String {
         match self {
-            Doing::Resting => "rests".into(),
-            Doing::Proposing(envelope) => {
+            Activity::Idle => "rests".into(),
+            Activity::Proposing(envelope) => {
                 let id = format!("{:?}", envelope.request_id);
                 match sent(envelope) {
-                    Some(append) => format!("{} as {id}", append.in_words()),
+                    Some(append) => format!("{} as {id}", append.describe()),
                     None => format!("open session {id}"),
                 }
             }
-            Doing::Reading { list: SHARED, floor, .. } => {
+            Activity::Reading { list: SHARED, floor, .. } => {
                 format!("read the shared list, at {floor} or later")
             }
-            Doing::Reading { list, floor, .. } => format!("read the list of c{list}, at {floor} or later"),
+            Activity::Reading { list, floor, .. } => format!("read the list of c{list}, at {floor} or later"),
         }
     }
 }
 
 impl ResponseKind {
-    fn in_words(&self) -> String {
+    fn describe(&self) -> String {
         match self {
             ResponseKind::Refused => "refused".into(),
             ResponseKind::Proposed(Err(error)) => format!("refused: {error}"),
-            ResponseKind::Proposed(Ok(reply)) => in_words(reply),
+            ResponseKind::Proposed(Ok(reply)) => describe(reply),
             ResponseKind::Read { saw, list_len } => format!("{list_len} values, as of {saw}"),
         }
     }
 }
 
 /// Formats the reply to a command as text.
-fn in_words(reply: &Bytes) -> String {
-    Carried::<Appended>::decode(reply).map_or_else(|_| "done".into(), |carried| carried.own.in_words())
+fn describe(reply: &Bytes) -> String {
+    Combined::<Appended>::decode(reply).map_or_else(|_| "done".into(), |combined| combined.builtin.describe())
 }
 
 /// The `Append` inside a command; `None` if the command opens a session.
@@ -631,7 +631,7 @@ fn sent(command: &CommandEnvelope) -> Option<Append> {
 }
 
 fn appends(body: &Bytes) -> Append {
-    Carried::decode(body).expect("clients send what they encoded").own
+    Combined::decode(body).expect("clients send what they encoded").builtin
 }
 
 /// Whether `command` defines the declared machine `versioned` or creates an instance of it.
@@ -656,7 +656,7 @@ fn shared_revision(appended: &Appended) -> Option<u64> {
 }
 
 /// Whether the reply shows the expected revision of the client's own `lifecycle` instance. A mismatch means a lost or duplicated write.
-fn moved_as_wished(append: &Append, appended: &Appended) -> bool {
+fn has_expected_revision(append: &Append, appended: &Appended) -> bool {
     match (&append.command, &appended.reply) {
         (None, None) => true,
         (Some(command), Some(_)) if jobs::is_job(command) => true,
@@ -674,6 +674,6 @@ const MAX_TIMEOUT_DOUBLINGS: u32 = 10;
 const MAX_TIMEOUT_US: u64 = 2_000_000;
 
 /// After how long a client that lost an answer repeats its request, in microseconds.
-const LOST_ANSWER_US: u64 = (KEY_DELAY_MS + 1_000) * 1_000;
+const LOST_RESPONSE_US: u64 = (KEY_DELAY_MS + 1_000) * 1_000;
 /// The mean pause within a burst of operations, in microseconds.
 const BURST_PAUSE_US: u64 = 200;

@@ -8,15 +8,15 @@ use quorate_raft::types::NodeId;
 use quorate_replica::state_machine::{Codec, Context, DecodeError, Snapshot, StateMachine};
 
 use crate::workload::ledger::{Append, Appended, Ledger};
-use crate::workload::user_machine::{Guest, Invitation};
+use crate::workload::user_machine::{UserMachine, UserFactory};
 
 /// The built-in test state machine (`Ledger`), combined with the user's state machine if there is one.
-pub(crate) struct Host {
+pub(crate) struct CombinedMachine {
     ledger: Ledger,
-    guest: Option<Guest>,
+    user: Option<UserMachine>,
 }
 
-/// A pair of commands or a pair of replies: one of the built-in state machine (`own`), and optionally one of the user's state machine (`guest`). The
+/// A pair of commands or a pair of replies: one of the built-in state machine (`builtin`), and optionally one of the user's state machine (`user`). The
 /// encoding is:
 ///
 /// ```text
@@ -25,52 +25,52 @@ pub(crate) struct Host {
 /// └────────────┴───────────────────────┴───────┴─────┘
 /// ```
 ///
-/// If `guest` is `None`, only `own` is encoded.
+/// If `user` is `None`, only `builtin` is encoded.
 #[derive(Debug)]
-pub(crate) struct Carried<T: Codec> {
+pub(crate) struct Combined<T: Codec> {
     /// The command or reply of the built-in state machine.
-    pub(crate) own: T,
+    pub(crate) builtin: T,
     /// The encoded command or reply of the user's state machine, if there is one.
-    pub(crate) guest: Option<Bytes>,
+    pub(crate) user: Option<Bytes>,
 }
 
-impl Host {
+impl CombinedMachine {
     /// The state machine of a node that has applied nothing yet.
-    pub(crate) fn new(node: NodeId, invitation: Option<&Invitation>) -> Host {
-        let guest = invitation.map(|invitation| Guest::new(invitation.clone(), node.to_string()));
-        Host { ledger: Ledger::default(), guest }
+    pub(crate) fn new(node: NodeId, factory: Option<&UserFactory>) -> CombinedMachine {
+        let user = factory.map(|factory| UserMachine::new(factory.clone(), node.to_string()));
+        CombinedMachine { ledger: Ledger::default(), user }
     }
 
     pub(crate) fn ledger(&self) -> &Ledger {
         &self.ledger
     }
 
-    pub(crate) fn guest(&self) -> Option<&Guest> {
-        self.guest.as_ref()
+    pub(crate) fn user(&self) -> Option<&UserMachine> {
+        self.user.as_ref()
     }
 }
 
-impl StateMachine for Host {
-    type Command = Carried<Append>;
-    type Reply = Carried<Appended>;
+impl StateMachine for CombinedMachine {
+    type Command = Combined<Append>;
+    type Reply = Combined<Appended>;
 
-    fn apply(&mut self, context: &Context, command: Carried<Append>) -> Carried<Appended> {
-        let guest = match (&mut self.guest, &command.guest) {
-            (Some(guest), Some(command)) => guest.apply(context, Some(command)),
+    fn apply(&mut self, context: &Context, command: Combined<Append>) -> Combined<Appended> {
+        let user = match (&mut self.user, &command.user) {
+            (Some(user), Some(command)) => user.apply(context, Some(command)),
             (None, _) | (_, None) => None,
         };
-        Carried { own: self.ledger.apply(context, command.own), guest }
+        Combined { builtin: self.ledger.apply(context, command.builtin), user }
     }
 
     fn wake_at_ms(&self) -> Option<u64> {
-        let guest = self.guest.as_ref().and_then(|guest| guest.wake_at_ms);
-        self.ledger.wake_at_ms().into_iter().chain(guest).min()
+        let user = self.user.as_ref().and_then(|user| user.wake_at_ms);
+        self.ledger.wake_at_ms().into_iter().chain(user).min()
     }
 
     fn wake(&mut self, context: &Context) {
         let is_due = |at_ms: Option<u64>| at_ms.is_some_and(|at_ms| at_ms <= context.timestamp_ms);
-        if let Some(guest) = self.guest.as_mut().filter(|guest| is_due(guest.wake_at_ms)) {
-            guest.apply(context, None);
+        if let Some(user) = self.user.as_mut().filter(|user| is_due(user.wake_at_ms)) {
+            user.apply(context, None);
             if !is_due(self.ledger.wake_at_ms()) {
                 return;
             }
@@ -80,13 +80,13 @@ impl StateMachine for Host {
     }
 
     fn snapshot(&self, level: u16) -> Snapshot {
-        let guest = self.guest.as_ref().and_then(Guest::snapshot).cloned();
+        let user = self.user.as_ref().and_then(UserMachine::snapshot).cloned();
         let ledger = self.ledger.snapshot(level);
         Box::new(move |out| {
             // Write the length of the user's snapshot plus one, so that 0 means no snapshot and 1 means an empty snapshot.
-            let len = guest.as_ref().map_or(0, |guest| guest.len() as u64 + 1);
+            let len = user.as_ref().map_or(0, |user| user.len() as u64 + 1);
             out.write_all(&len.to_le_bytes())?;
-            out.write_all(&guest.unwrap_or_default())?;
+            out.write_all(&user.unwrap_or_default())?;
             ledger(out)
         })
     }
@@ -97,32 +97,32 @@ impl StateMachine for Host {
         let len = u64::from_le_bytes(word);
         let mut bytes = Vec::new();
         Read::take(&mut *source, len.saturating_sub(1)).read_to_end(&mut bytes)?;
-        if let Some(guest) = &mut self.guest {
-            guest.restore((len > 0).then(|| bytes.into()))?;
+        if let Some(user) = &mut self.user {
+            user.restore((len > 0).then(|| bytes.into()))?;
         }
         self.ledger.restore(source)
     }
 }
 
-impl<T: Codec> Codec for Carried<T> {
+impl<T: Codec> Codec for Combined<T> {
     fn encode(&self, out: &mut Vec<u8>) {
-        if let Some(guest) = &self.guest {
+        if let Some(user) = &self.user {
             out.extend_from_slice(&MARK.to_le_bytes());
-            out.extend_from_slice(&(guest.len() as u64).to_le_bytes());
-            out.extend_from_slice(guest);
+            out.extend_from_slice(&(user.len() as u64).to_le_bytes());
+            out.extend_from_slice(user);
         }
-        self.own.encode(out);
+        self.builtin.encode(out);
     }
 
-    fn decode(bytes: &Bytes) -> Result<Carried<T>, DecodeError> {
+    fn decode(bytes: &Bytes) -> Result<Combined<T>, DecodeError> {
         if !bytes.starts_with(&MARK.to_le_bytes()) {
-            return Ok(Carried { own: T::decode(bytes)?, guest: None });
+            return Ok(Combined { builtin: T::decode(bytes)?, user: None });
         }
         let short = || DecodeError::new(format!("{} bytes end within the guest's part", bytes.len()));
         let len = bytes.get(8..16).and_then(|word| word.try_into().ok()).map(u64::from_le_bytes);
         let len = len.and_then(|len| usize::try_from(len).ok()).ok_or_else(short)?;
         let end = len.checked_add(16).filter(|end| *end <= bytes.len()).ok_or_else(short)?;
-        Ok(Carried { own: T::decode(&bytes.slice(end..))?, guest: Some(bytes.slice(16..end)) })
+        Ok(Combined { builtin: T::decode(&bytes.slice(end..))?, user: Some(bytes.slice(16..end)) })
     }
 }
 

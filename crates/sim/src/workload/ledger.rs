@@ -268,7 +268,7 @@ impl Append {
     /// Describes this command for the trace. For example, `append c1:4` means that client 1 appends the value 4 to a list.
     ///
     /// The text also shows `self.command` if it is a `Create`, a `Propose`, or a command for the test machine `jobs`.
-    pub fn in_words(&self) -> String {
+    pub fn describe(&self) -> String {
         let value = match self.client {
             SHARED => format!("append c{}:{} to the shared list", self.value >> 32, self.value & 0xffff_ffff),
             client => format!("append c{client}:{}", self.value),
@@ -291,7 +291,7 @@ impl Append {
 impl Appended {
     /// Formats this reply for the trace. The text shows the log entry and the position of the appended value in its list. It also shows the result
     /// from the declared machine, if that result is a creation, a transition or a rejection.
-    pub fn in_words(&self) -> String {
+    pub fn describe(&self) -> String {
         let place = format!("entry {}, place {}", self.entry, self.position);
         if let Some(Reply::Created(created)) = &self.reply {
             format!("{place}, created in {}", created.state)

@@ -9,27 +9,27 @@ use quorate_replica::request::{CommandEnvelope, RequestId};
 use quorate_replica::state_machine::Codec;
 
 use crate::check::Violation;
-use crate::node::Member;
-use crate::workload::combined::Carried;
+use crate::node::SimNode;
+use crate::workload::combined::Combined;
 use crate::workload::ledger::{Append, Appended};
-use crate::workload::request::{Request, RequestKind, RequestName, Response, ResponseKind, SCOUTS};
-use crate::world::env::Scene;
+use crate::workload::request::{Request, RequestKind, RequestName, Response, ResponseKind, PROBES};
+use crate::world::env::Env;
 
 /// A request that appends `value` to the list of the probes. Requests with the same value share an idempotency key.
 pub fn write_request(value: u64) -> Request {
-    let own = Append { client: SCOUTS.0, value, command: None };
+    let builtin = Append { client: PROBES.0, value, command: None };
     let mut body = Vec::new();
-    Carried { own, guest: None }.encode(&mut body);
+    Combined { builtin, user: None }.encode(&mut body);
     let request_id = Some(RequestId::Key(Bytes::from(format!("scouts {value}"))));
     let envelope = CommandEnvelope { request_id, body: body.into(), ..CommandEnvelope::default() };
-    Request { name: RequestName { client: SCOUTS, operation: value }, kind: RequestKind::Propose(envelope) }
+    Request { name: RequestName { client: PROBES, operation: value }, kind: RequestKind::Propose(envelope) }
 }
 
 /// Sends test reads and writes to the nodes during a fault, and checks the answers.
 #[derive(Debug, Default)]
-pub(crate) struct Scouts {
+pub(crate) struct Probes {
     /// The number of requests sent so far.
-    asked: u64,
+    sent: u64,
     /// The lowest index that each unanswered read must see, by request number. Cleared by `begin`.
     floors: BTreeMap<u64, Index>,
     /// The number of the last request before the current fault.
@@ -38,11 +38,11 @@ pub(crate) struct Scouts {
     acknowledged: bool,
 }
 
-impl Scouts {
-    /// Forgets the test reads and writes that were sent during earlier faults. Called when the fault `Ambush` isolates the leader.
+impl Probes {
+    /// Forgets the test reads and writes that were sent during earlier faults. Called when the fault `LeaseAttack` isolates the leader.
     pub(crate) fn begin(&mut self) {
         self.floors.clear();
-        self.before = self.asked;
+        self.before = self.sent;
         self.acknowledged = false;
     }
 
@@ -52,19 +52,19 @@ impl Scouts {
     }
 
     /// Asks this node for a linearizable read.
-    pub(crate) fn read(&mut self, scene: &mut Scene, member: &mut Member) {
-        let floor = scene.checks.linearizable.floor();
+    pub(crate) fn read(&mut self, env: &mut Env, member: &mut SimNode) {
+        let floor = env.checks.linearizable.floor();
         let name = self.next_name();
         self.floors.insert(name.operation, floor);
-        scene.tell(SCOUTS, || format!("-> {} read, at {floor} or later", member.node()));
-        member.on_request(scene, Request { name, kind: RequestKind::Read { list: SCOUTS.0 } });
+        env.log_client(PROBES, || format!("-> {} read, at {floor} or later", member.node()));
+        member.on_request(env, Request { name, kind: RequestKind::Read { list: PROBES.0 } });
     }
 
     /// Sends a new write request to the node `member`.
-    pub(crate) fn write(&mut self, scene: &mut Scene, member: &mut Member) {
+    pub(crate) fn write(&mut self, env: &mut Env, member: &mut SimNode) {
         let request = self.next_write();
-        scene.tell(SCOUTS, || format!("-> {} append {}", member.node(), request.name.operation));
-        member.on_request(scene, request);
+        env.log_client(PROBES, || format!("-> {} append {}", member.node(), request.name.operation));
+        member.on_request(env, request);
     }
 
     /// Builds a write request with a new value and a new key.
@@ -76,22 +76,22 @@ impl Scouts {
     ///
     /// # Errors
     /// If a read returned stale state, which violates linearizability, or if the reply to a write does not decode.
-    pub(crate) fn on_response(&mut self, scene: &mut Scene, response: Response) -> Result<(), Violation> {
+    pub(crate) fn on_response(&mut self, env: &mut Env, response: Response) -> Result<(), Violation> {
         let operation = response.request.operation;
         match response.kind {
             ResponseKind::Read { saw, .. } => {
                 let Some(floor) = self.floors.remove(&operation) else { return Ok(()) };
-                scene.tell(SCOUTS, || format!("<- read of {floor} or later: as of {saw}"));
-                scene.checks.linearizable.on_read(SCOUTS, floor, saw)
+                env.log_client(PROBES, || format!("<- read of {floor} or later: as of {saw}"));
+                env.checks.linearizable.on_read(PROBES, floor, saw)
             }
             ResponseKind::Proposed(Ok(reply)) => {
-                let Ok(Carried { own: appended, .. }) = Carried::<Appended>::decode(&reply) else {
+                let Ok(Combined { builtin: appended, .. }) = Combined::<Appended>::decode(&reply) else {
                     let what = format!("the answer to write {operation} of the scouts");
                     return Err(Violation::safety("an answer decodes", what));
                 };
-                scene.tell(SCOUTS, || format!("<- append {operation}: {}", appended.entry));
+                env.log_client(PROBES, || format!("<- append {operation}: {}", appended.entry));
                 self.acknowledged |= operation > self.before;
-                scene.checks.linearizable.on_acknowledged(appended.entry.index);
+                env.checks.linearizable.on_acknowledged(appended.entry.index);
                 Ok(())
             }
             ResponseKind::Proposed(Err(_)) | ResponseKind::Refused => Ok(()),
@@ -99,7 +99,7 @@ impl Scouts {
     }
 
     fn next_name(&mut self) -> RequestName {
-        self.asked += 1;
-        RequestName { client: SCOUTS, operation: self.asked }
+        self.sent += 1;
+        RequestName { client: PROBES, operation: self.sent }
     }
 }

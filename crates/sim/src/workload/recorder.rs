@@ -10,7 +10,7 @@ use quorate_machine::{Command, Reply, Trigger};
 
 use crate::check::Violation;
 use crate::check::jobs::is_job;
-use crate::check::linearizable::history::{Answer, Call, Event, History, Kind, Object, Phase, Standing};
+use crate::check::linearizable::history::{Output, Call, Event, History, Kind, Object, Phase, InstanceState};
 use crate::check::linearizable::search;
 use crate::workload::ledger::{Append, Appended, Ledger};
 use crate::workload::request::ClientId;
@@ -46,10 +46,10 @@ impl Recorder {
 
     /// Records the answer to a client's append.
     pub fn on_appended(&mut self, client: ClientId, appended: &Appended) {
-        self.history.answer(process(client), Answer::Number(appended.position));
+        self.history.complete(process(client), Output::Number(appended.position));
         if self.history.is_open(machine_process(client)) {
-            let answer = appended.reply.as_ref().map_or(Answer::Refused, moved);
-            self.history.answer(machine_process(client), answer);
+            let output = appended.reply.as_ref().map_or(Output::Refused, moved);
+            self.history.complete(machine_process(client), output);
         }
     }
 
@@ -59,8 +59,8 @@ impl Recorder {
     }
 
     /// Records the list length that a client's read returned.
-    pub fn on_read_answered(&mut self, client: ClientId, len: usize) {
-        self.history.answer(process(client), Answer::Number(len as u64));
+    pub fn on_read_completed(&mut self, client: ClientId, len: usize) {
+        self.history.complete(process(client), Output::Number(len as u64));
     }
 
     /// A client gives up: the outcome of its operation is unknown.
@@ -80,7 +80,7 @@ impl Recorder {
     pub fn check_final(&mut self, clients: u32, state: &Ledger) -> Result<bool, Violation> {
         for number in 0..=clients {
             self.history.call(LAST_READER, list(number), Call::Read);
-            self.history.answer(LAST_READER, Answer::Values(state.list(number).to_vec()));
+            self.history.complete(LAST_READER, Output::Values(state.list(number).to_vec()));
         }
         search::check(&self.history, MAX_STEPS)
     }
@@ -112,17 +112,17 @@ fn event(trigger: &Trigger) -> Option<Event> {
     }
 }
 
-/// Converts the reply of a declared machine into an answer for the history. An unexpected reply becomes `Answer::Refused`.
-fn moved(reply: &Reply) -> Answer {
-    let standing = |state: &str, revision| phase(state).map(|phase| Standing { phase, revision });
+/// Converts the reply of a declared machine into an answer for the history. An unexpected reply becomes `Output::Refused`.
+fn moved(reply: &Reply) -> Output {
+    let instance = |state: &str, revision| phase(state).map(|phase| InstanceState { phase, revision });
     if let Reply::Created(created) = reply {
-        standing(&created.state, created.revision).map_or(Answer::Refused, Answer::Moved)
+        instance(&created.state, created.revision).map_or(Output::Refused, Output::Moved)
     } else if let Reply::Committed(moved) = reply {
-        standing(&moved.to, moved.revision).map_or(Answer::Refused, Answer::Moved)
+        instance(&moved.to, moved.revision).map_or(Output::Refused, Output::Moved)
     } else if let Reply::Rejected(rejected) = reply {
-        Answer::Rejected(rejected.instance.as_ref().and_then(|at| standing(&at.state, at.revision)))
+        Output::Rejected(rejected.instance.as_ref().and_then(|at| instance(&at.state, at.revision)))
     } else {
-        Answer::Refused
+        Output::Refused
     }
 }
 

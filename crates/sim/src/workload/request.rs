@@ -6,13 +6,13 @@ use quorate_raft::types::Index;
 use quorate_replica::effect;
 use quorate_replica::request::CommandEnvelope;
 
-/// The number of a client, from 1. The special value [`SCOUTS`] marks the test requests of the fault injector.
+/// The number of a client, from 1. The special value [`PROBES`] marks the test requests of the fault injector.
 #[derive(Copy, Clone, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub struct ClientId(pub u32);
 
 impl fmt::Display for ClientId {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        if *self == SCOUTS { f.pad("scouts") } else { f.pad(&format!("c{}", self.0)) }
+        if *self == PROBES { f.pad("scouts") } else { f.pad(&format!("c{}", self.0)) }
     }
 }
 
@@ -71,8 +71,8 @@ pub enum ResponseKind {
     },
 }
 
-/// The client id of the test reads and writes that the fault injector sends (`scouts.rs`). It is also the number of the list to which these writes append.
-pub const SCOUTS: ClientId = ClientId(u32::MAX);
+/// The client id of the test reads and writes that the fault injector sends (`probes.rs`). It is also the number of the list to which these writes append.
+pub const PROBES: ClientId = ClientId(u32::MAX);
 
 /// The time that a request takes to a node, and a response to a client, in microseconds.
 pub const CLIENT_DELAY_US: u64 = 100;

@@ -14,7 +14,7 @@ use crate::world::format;
 
 /// The functions that create a user's state machine, generate its commands, and format commands and replies.
 #[derive(Clone)]
-pub(crate) struct Invitation {
+pub(crate) struct UserFactory {
     /// Creates an instance of the user's state machine.
     pub(crate) machine: Arc<MakeMachine>,
     /// Generates a random, encoded command for the user's state machine.
@@ -25,7 +25,7 @@ pub(crate) struct Invitation {
     pub(crate) show_reply: fn(&Bytes) -> String,
 }
 
-impl Invitation {
+impl UserFactory {
     /// Formats a command as text. Returns `"wake()"` if `command` is `None`.
     pub(crate) fn show(&self, command: Option<&Bytes>) -> String {
         command.map_or_else(|| "wake()".to_owned(), self.show_command)
@@ -36,11 +36,11 @@ impl Invitation {
 pub(crate) type MakeMachine = dyn Fn(Option<&[u8]>) -> io::Result<(Machine, Option<u64>)> + Send + Sync;
 
 /// A user's state machine, as a function that applies an encoded command. If the command is `None`, the function calls the state machine's `wake` instead.
-pub(crate) type Machine = Box<dyn FnMut(&Context, Option<&Bytes>) -> Done + Send>;
+pub(crate) type Machine = Box<dyn FnMut(&Context, Option<&Bytes>) -> ApplyResult + Send>;
 
 /// The result of applying one command to the user's state machine.
 #[derive(Default)]
-pub(crate) struct Done {
+pub(crate) struct ApplyResult {
     /// The encoded reply to the command; `None` after `wake`.
     pub(crate) reply: Option<Bytes>,
     /// The time of the next timer after the command.
@@ -50,19 +50,19 @@ pub(crate) struct Done {
     /// The bytes by which states are compared: the snapshot, or the output of the user's `state` closure.
     pub(crate) state: Bytes,
     /// A rule that the state machine broke at this command, such as the user's invariant.
-    pub(crate) broken: Option<Broken>,
+    pub(crate) broken: Option<FailedCheck>,
 }
 
 /// A broken rule that is detected on a single state machine, without a comparison between nodes.
 #[derive(Clone, Debug)]
-pub(crate) struct Broken {
+pub(crate) struct FailedCheck {
     pub(crate) rule: &'static str,
     pub(crate) what: String,
 }
 
 /// One instance of the user's state machine. It runs on a node, or replays the log for the final check.
-pub(crate) struct Guest {
-    invitation: Invitation,
+pub(crate) struct UserMachine {
+    factory: UserFactory,
     /// Where the state machine runs, for example a node's name. Used in panic messages.
     place: String,
     machine: Machine,
@@ -71,12 +71,12 @@ pub(crate) struct Guest {
     /// The snapshot of the user's state machine after the last applied command; `None` before the first command.
     snapshot: Option<Bytes>,
     /// The result of each applied command, for the comparison between nodes.
-    told: Vec<Told>,
+    record: Vec<ApplyRecord>,
 }
 
 /// The record of one command on the user's state machine: the reply, and the state afterwards.
 #[derive(Clone, Debug)]
-pub(crate) struct Told {
+pub(crate) struct ApplyRecord {
     /// The `Context` that the state machine received with the command: entry id, timestamp and other data of the log entry.
     pub(crate) context: Context,
     /// The encoded command; `None` for a call of `wake`.
@@ -90,28 +90,28 @@ pub(crate) struct Told {
     /// The first bytes of the state after the command, for failure messages.
     pub(crate) state_shown: Bytes,
     /// A rule that the state machine broke at this command, such as the user's invariant.
-    pub(crate) broken: Option<Broken>,
+    pub(crate) broken: Option<FailedCheck>,
 }
 
 /// Generates one client's commands for the user's state machine. It has its own random generator, so other random choices stay the same.
 #[derive(Clone, Debug)]
-pub(crate) struct Wishes {
-    pub(crate) invitation: Invitation,
+pub(crate) struct CommandGenerator {
+    pub(crate) factory: UserFactory,
     pub(crate) rng: Rng,
 }
 
-impl Wishes {
+impl CommandGenerator {
     /// The client's next command.
     pub(crate) fn next_command(&mut self) -> Bytes {
-        (self.invitation.command)(&mut self.rng)
+        (self.factory.command)(&mut self.rng)
     }
 }
 
-impl Guest {
+impl UserMachine {
     /// Creates the user's state machine in its initial state.
-    pub(crate) fn new(invitation: Invitation, place: String) -> Guest {
-        let (machine, wake_at_ms) = (invitation.machine)(None).expect("only a snapshot can fail to be read");
-        Guest { invitation, place, machine, wake_at_ms, snapshot: None, told: Vec::new() }
+    pub(crate) fn new(factory: UserFactory, place: String) -> UserMachine {
+        let (machine, wake_at_ms) = (factory.machine)(None).expect("only a snapshot can fail to be read");
+        UserMachine { factory, place, machine, wake_at_ms, snapshot: None, record: Vec::new() }
     }
 
     /// Applies a command and returns the reply. With `None` it calls `wake`, which has no reply.
@@ -119,16 +119,16 @@ impl Guest {
     /// # Panics
     /// If the state machine panics. The node, the entry and the command are added to the panic message.
     pub(crate) fn apply(&mut self, context: &Context, command: Option<&Bytes>) -> Option<Bytes> {
-        let done = catch_unwind(AssertUnwindSafe(|| (self.machine)(context, command)));
-        let Done { reply, wake_at_ms, snapshot, state, broken } = done.unwrap_or_else(|panic| {
-            let shown = self.invitation.show(command);
+        let result = catch_unwind(AssertUnwindSafe(|| (self.machine)(context, command)));
+        let ApplyResult { reply, wake_at_ms, snapshot, state, broken } = result.unwrap_or_else(|panic| {
+            let shown = self.factory.show(command);
             let message = format::panic(panic.as_ref());
             let text =
                 format!("{message}\n  the machine of {}, at {}, applying {shown}", self.place, context.entry);
             resume_unwind(Box::new(text))
         });
         (self.snapshot, self.wake_at_ms) = (Some(snapshot), wake_at_ms);
-        self.told.push(Told {
+        self.record.push(ApplyRecord {
             context: context.clone(),
             command: command.cloned(),
             wake_at_ms,
@@ -141,13 +141,13 @@ impl Guest {
     }
 
     /// The results of the applied commands, starting at position `from`.
-    pub(crate) fn told_from(&self, from: usize) -> &[Told] {
-        self.told.get(from..).unwrap_or(&[])
+    pub(crate) fn records_from(&self, from: usize) -> &[ApplyRecord] {
+        self.record.get(from..).unwrap_or(&[])
     }
 
     /// How many commands have been applied.
-    pub(crate) fn told_len(&self) -> usize {
-        self.told.len()
+    pub(crate) fn records_len(&self) -> usize {
+        self.record.len()
     }
 
     /// The last snapshot; none before the first command.
@@ -160,13 +160,13 @@ impl Guest {
     /// # Errors
     /// When the state machine cannot read the snapshot.
     pub(crate) fn restore(&mut self, snapshot: Option<Bytes>) -> io::Result<()> {
-        (self.machine, self.wake_at_ms) = (self.invitation.machine)(snapshot.as_deref())?;
+        (self.machine, self.wake_at_ms) = (self.factory.machine)(snapshot.as_deref())?;
         self.snapshot = snapshot;
         Ok(())
     }
 }
 
-impl fmt::Debug for Invitation {
+impl fmt::Debug for UserFactory {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("Invitation").finish_non_exhaustive()
     }

@@ -4,10 +4,10 @@ use std::collections::BTreeMap;
 
 use quorate_raft::types::{ClusterId, NodeId};
 
-use crate::check::user_machine::Guests;
+use crate::check::user_machine::UserMachineCheck;
 use crate::check::{Checks, Violation};
 use crate::faults::wipes::Wipes;
-use crate::node::connections::Doubles;
+use crate::node::connections::Duplicates;
 use crate::rng::{HASH_START, Rng, hash_word};
 use crate::runner::profile::Profile;
 use crate::workload::recorder::Recorder;
@@ -19,7 +19,7 @@ use crate::world::trace::Trace;
 
 /// The state that all parts of a run share.
 #[derive(Debug)]
-pub struct Scene {
+pub struct Env {
     /// Virtual time in microseconds.
     pub now_us: u64,
     /// The settings of the run.
@@ -29,7 +29,7 @@ pub struct Scene {
     /// All nodes that there are, in order: present, former and future members.
     pub nodes: Vec<NodeId>,
     /// The member in whose name an attacker forges messages; `None` before the first attack.
-    pub hostile: Option<NodeId>,
+    pub impersonated: Option<NodeId>,
     /// Whether a membership change has been requested. From then on the simulator damages no disk, because too many voters of the new membership
     /// might be affected.
     pub members_change: bool,
@@ -41,11 +41,11 @@ pub struct Scene {
     /// The simulated network between the nodes.
     pub network: Network,
     /// The nodes that run twice: one process on the original disk, and a second process on a copy.
-    pub(crate) doubles: Doubles,
+    pub(crate) duplicates: Duplicates,
     /// The safety and liveness checks, with their history.
     pub checks: Checks,
     /// The recorded replies and states of the user's state machine, if the run has one.
-    pub(crate) guests: Option<Guests>,
+    pub(crate) user_check: Option<UserMachineCheck>,
     /// The history of the clients' calls and answers.
     pub recorder: Recorder,
     /// The text trace of the run.
@@ -75,18 +75,18 @@ struct Waiting {
     event: Event,
 }
 
-impl Scene {
+impl Env {
     /// The shared state at the start of a run: time 0 and no events.
-    pub fn new(seed: u64, profile: Profile, network: Network, trace: Trace) -> Scene {
+    pub fn new(seed: u64, profile: Profile, network: Network, trace: Trace) -> Env {
         let voters: Vec<NodeId> = (1..=profile.nodes).map(NodeId::new).collect();
-        Scene {
+        Env {
             now_us: 0,
-            doubles: Doubles::default(),
+            duplicates: Duplicates::default(),
             checks: Checks::default(),
-            guests: None,
+            user_check: None,
             recorder: Recorder::default(),
             nodes: voters.clone(),
-            hostile: None,
+            impersonated: None,
             members_change: false,
             cluster: None,
             is_replaced: false,
@@ -110,7 +110,7 @@ impl Scene {
 
     /// The nodes to which clients send requests. Normally all nodes; after the fault phase of a run with membership changes, only the
     /// current members. A removed node may not know of its removal, so an operator takes it off the clients' list.
-    pub fn asked(&self) -> Vec<NodeId> {
+    pub fn client_targets(&self) -> Vec<NodeId> {
         let members: Vec<NodeId> = if self.members_change && self.now_us >= self.profile.faulty_us {
             self.checks.members().into_iter().collect()
         } else {
@@ -195,7 +195,7 @@ impl Scene {
     }
 
     /// Adds a line about `node` to the trace and to the sequence diagram.
-    pub fn mark(&mut self, node: NodeId, text: impl FnOnce() -> String) {
+    pub fn log_node(&mut self, node: NodeId, text: impl FnOnce() -> String) {
         if self.trace.is_on() {
             let (text, now_us) = (text(), self.now_us);
             self.trace.line(now_us, node, || text.clone());
@@ -204,7 +204,7 @@ impl Scene {
     }
 
     /// Adds a line about `client` to the trace and to the sequence diagram.
-    pub fn tell(&mut self, client: ClientId, text: impl FnOnce() -> String) {
+    pub fn log_client(&mut self, client: ClientId, text: impl FnOnce() -> String) {
         if self.trace.is_on() {
             let (text, now_us) = (text(), self.now_us);
             self.trace.line(now_us, client, || text.clone());
@@ -213,7 +213,7 @@ impl Scene {
     }
 
     /// Adds a line to the trace. Also adds the text to the trace's sequence diagram, where the text spans all nodes.
-    pub fn announce(&mut self, who: &str, text: impl FnOnce() -> String) {
+    pub fn log_world(&mut self, who: &str, text: impl FnOnce() -> String) {
         if self.trace.is_on() {
             let (text, now_us) = (text(), self.now_us);
             self.trace.line(now_us, who, || text.clone());
@@ -222,7 +222,7 @@ impl Scene {
     }
 
     /// Adds a line to the trace.
-    pub fn line(&mut self, who: impl std::fmt::Display, text: impl FnOnce() -> String) {
+    pub fn log(&mut self, who: impl std::fmt::Display, text: impl FnOnce() -> String) {
         self.trace.line(self.now_us, who, text);
     }
 }

@@ -1,4 +1,4 @@
-//! The events of a simulation run. They wait in the event queue of `Scene` until `World` executes them.
+//! The events of a simulation run. They wait in the event queue of `Env` until `World` executes them.
 
 use bytes::Bytes;
 use quorate_raft::types::{ClusterId, EntryId, Index, NodeId};
@@ -8,17 +8,17 @@ use quorate_wal::ReadPlan;
 use crate::node::bootstrap::Step;
 use crate::workload::request::{ClientId, Request, Response};
 
-/// A scheduled event of the simulation. An event for a running node identifies its process (`Life`), and is ignored if that process has crashed.
+/// A scheduled event of the simulation. An event for a running node identifies its process (`ProcessId`), and is ignored if that process has crashed.
 #[derive(Debug)]
 pub enum Event {
     /// A node's timer fires. If the node's deadline is reached, the node receives the elapsed ticks.
-    Tick(Life),
+    Tick(ProcessId),
     /// A component of a running node, such as the replica, the log worker or the applier, executes its next step.
-    Work(Life, Work),
+    Work(ProcessId, Work),
     /// An encoded message from one node arrives at another node.
-    Arrive {
+    Deliver {
         /// The node process that sent the message.
-        from: Life,
+        from: ProcessId,
         /// The node that receives the message.
         to: NodeId,
         /// The byte that identifies the message type on the network.
@@ -55,7 +55,7 @@ pub enum Event {
     /// A started node connects to a peer. The peer either accepts the connection, or replies that the connecting node runs on an older copy of its own disk.
     Handshake {
         /// The node that connects, with the number of its start.
-        from: Life,
+        from: ProcessId,
         /// The peer that receives the connection.
         to: NodeId,
     },
@@ -67,34 +67,34 @@ pub enum Event {
         to: NodeId,
     },
     /// The disk of a node is replaced by an earlier copy of it.
-    PutBack(NodeId),
+    RollBackDisk(NodeId),
     /// A node is cut off in both directions.
     Isolate(NodeId),
     /// Restores all links and briefly pauses `node`, which runs on an older copy of its disk. When the node resumes, it gets two
     /// inputs in one turn: a peer's warning that its disk is outdated, and a vote request from `by`.
-    WakeOlderCopy {
+    ResumeRolledBack {
         /// The node that runs on an older copy of its disk.
         node: NodeId,
         /// The node that stands for election.
         by: NodeId,
     },
     /// A second process of a node starts on an earlier copy of the node's disk, while the first process keeps running.
-    StartCopy(NodeId),
+    StartDuplicate(NodeId),
     /// The process of a node dies, and is started again at once.
-    Flap(NodeId),
+    CrashAndRestart(NodeId),
     /// A node stands for election at once, even if it has just heard a leader.
-    Overthrow {
+    ForceCampaign {
         /// The node that stands for election.
         by: NodeId,
         /// If set, the network starts to drop all messages from this node when the election begins.
-        unheard: Option<NodeId>,
+        muted: Option<NodeId>,
     },
     /// An operator asks the leader to transfer its leadership to any other node.
-    HandOver,
+    TransferLeadership,
     /// The next step of the current ambush, a fault that isolates a leader with a lease.
-    Ambush,
+    LeaseAttack,
     /// A node's disk works normally again: it has free space, and all its scheduled and random faults are cancelled.
-    MendDisk(NodeId),
+    HealDisk(NodeId),
     /// All network links are restored.
     Heal,
 }
@@ -158,7 +158,7 @@ pub struct Fetch {
 
 /// One life of a node, from its start to its crash.
 #[derive(Copy, Clone, PartialEq, Eq, Debug)]
-pub struct Life {
+pub struct ProcessId {
     /// The id of the node.
     pub node: NodeId,
     /// The number of the start, from 1.

@@ -21,7 +21,7 @@ pub fn message(message: &PeerMessage) -> (&'static str, String) {
             "forward-reply",
             answers.iter().map(|(_, answer)| outcome(answer)).collect::<Vec<_>>().join(", "),
         ),
-        PeerMessage::ForwardRead { ticket } => ("read", format!("question {}", ticket.0 % TICKETS_TOLD)),
+        PeerMessage::ForwardRead { ticket } => ("read", format!("question {}", ticket.0 % TICKET_MODULUS)),
         PeerMessage::StatusRequest { .. } => ("status", String::new()),
         PeerMessage::StatusResponse { .. } => ("status-reply", String::new()),
         PeerMessage::AdminRequest { request, .. } => ("cluster", format!("{request:?}")),
@@ -86,4 +86,4 @@ pub fn panic(panic: &(dyn Any + Send)) -> String {
 }
 
 /// The trace prints tickets modulo this number, to keep them short.
-const TICKETS_TOLD: u64 = 10_000;
+const TICKET_MODULUS: u64 = 10_000;

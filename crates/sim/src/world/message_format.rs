@@ -31,8 +31,8 @@ pub fn describe(envelope: &Envelope) -> String {
     line.trim_end().to_owned()
 }
 
-/// Formats the fields of a message as text. `entries_in_words` formats its entries.
-pub fn details(message: &Message, entries_in_words: impl Fn(&[Entry]) -> String) -> String {
+/// Formats the fields of a message as text. `format_entries` formats its entries.
+pub fn details(message: &Message, format_entries: impl Fn(&[Entry]) -> String) -> String {
     match message {
         Message::VoteRequest {
             last,
@@ -54,10 +54,10 @@ pub fn details(message: &Message, entries_in_words: impl Fn(&[Entry]) -> String)
             }
         }
         Message::AppendRequest { prev, entries, commit } => {
-            format!("prev {prev} [{}] commit {commit}", entries_in_words(entries))
+            format!("prev {prev} [{}] commit {commit}", format_entries(entries))
         }
         Message::VoteCatchUp { prev, entries } => {
-            format!("refused; behind {prev} stands [{}]", entries_in_words(entries))
+            format!("refused; behind {prev} stands [{}]", format_entries(entries))
         }
         Message::AppendResponse { matched } => format!("matched {matched}"),
         Message::AppendRejected { prev, hint } => format!("prev {prev} hint {hint}"),
@@ -73,10 +73,10 @@ pub fn details(message: &Message, entries_in_words: impl Fn(&[Entry]) -> String)
             format!("{} and the state up to {behind}", describe_ids(wanted))
         }
         Message::RepairResponse { entries, snapshot: EntryId::ZERO } => {
-            format!("[{}]", entries_in_words(entries))
+            format!("[{}]", format_entries(entries))
         }
         Message::RepairResponse { entries, snapshot } => {
-            format!("[{}] snapshot {snapshot}", entries_in_words(entries))
+            format!("[{}] snapshot {snapshot}", format_entries(entries))
         }
     }
 }

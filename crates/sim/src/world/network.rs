@@ -11,13 +11,13 @@ use quorate_raft::types::NodeId;
 use quorate_replica::wire::PeerMessage;
 
 use crate::rng::Rng;
-use crate::world::event::Life;
+use crate::world::event::ProcessId;
 
 /// How a network treats messages.
 #[derive(Clone, Debug)]
 pub struct NetworkOptions {
     /// The minimum delay of a message, in microseconds.
-    pub delay_min_us: u64,
+    pub min_delay_us: u64,
     /// The mean of the random delay that is added to the minimum delay of each message, in microseconds.
     pub delay_mean_us: u64,
     /// How many of 1,000 messages are lost.
@@ -34,7 +34,7 @@ impl NetworkOptions {
     /// A network in good health.
     pub fn healthy() -> NetworkOptions {
         NetworkOptions {
-            delay_min_us: 50,
+            min_delay_us: 50,
             delay_mean_us: 200,
             loss_per_mille: 0,
             repeat_per_mille: 0,
@@ -129,7 +129,7 @@ pub const MESSAGE_KINDS: [MessageKind; 6] = [
 
 /// A message as the network sees it.
 #[derive(Copy, Clone, Debug)]
-pub struct Parcel {
+pub struct Packet {
     /// The node that sends the message.
     pub from: NodeId,
     /// The node to which the message is sent.
@@ -170,7 +170,7 @@ pub struct Network {
     /// The time of the last connection reset on each link. Messages that were in flight at that time are lost.
     reset_at: BTreeMap<(NodeId, NodeId), u64>,
     /// Used to drop messages that were sent before the sender restarted. Each link has two values:
-    /// - The simulator's number for the sender's process (`Life::number`), for the last process from which the link accepted a message.
+    /// - The simulator's number for the sender's process (`ProcessId::number`), for the last process from which the link accepted a message.
     /// - The send time of the first message that arrived from that process.
     heard: BTreeMap<(NodeId, NodeId), (u64, u64)>,
     /// If set, the network drops all messages of this kind.
@@ -178,9 +178,9 @@ pub struct Network {
     /// If set, all messages above this size in bytes are dropped.
     max_len: Option<usize>,
     /// A sender and a size in bytes: larger messages from that sender are dropped.
-    len_max_of: Option<(NodeId, usize)>,
+    max_len_from: Option<(NodeId, usize)>,
     /// A receiver and a size in bytes: larger messages to that receiver are dropped.
-    len_max_to: Option<(NodeId, usize)>,
+    max_len_to: Option<(NodeId, usize)>,
     counters: NetworkCounters,
 }
 
@@ -197,15 +197,15 @@ impl Network {
             heard: BTreeMap::new(),
             filter: None,
             max_len: None,
-            len_max_of: None,
-            len_max_to: None,
+            max_len_from: None,
+            max_len_to: None,
             counters: NetworkCounters::default(),
         }
     }
 
     /// Decides whether a message that is sent now is lost, delivered once, or delivered twice. Returns the arrival times.
-    pub fn judge(&mut self, now_us: u64, parcel: Parcel) -> Arrivals {
-        let Parcel { from, to, kind, len } = parcel;
+    pub fn route(&mut self, now_us: u64, packet: Packet) -> Arrivals {
+        let Packet { from, to, kind, len } = packet;
         assert!(from != to, "a node does not send to itself over the network");
         self.counters.sent += 1;
         if self.cut.contains(&(from, to)) {
@@ -216,8 +216,8 @@ impl Network {
             self.counters.filtered += 1;
             return Arrivals::default();
         }
-        let of_sender = self.len_max_of.filter(|(node, _)| *node == from).map(|(_, max_len)| max_len);
-        let of_receiver = self.len_max_to.filter(|(node, _)| *node == to).map(|(_, max_len)| max_len);
+        let of_sender = self.max_len_from.filter(|(node, _)| *node == from).map(|(_, max_len)| max_len);
+        let of_receiver = self.max_len_to.filter(|(node, _)| *node == to).map(|(_, max_len)| max_len);
         if self.max_len.into_iter().chain(of_sender).chain(of_receiver).any(|max_len| len > max_len) {
             self.counters.too_large += 1;
             return Arrivals::default();
@@ -240,7 +240,7 @@ impl Network {
     }
 
     fn arrival(&mut self, now_us: u64, from: NodeId, to: NodeId) -> u64 {
-        let mut delay = self.options.delay_min_us + self.rng.exponential(self.options.delay_mean_us);
+        let mut delay = self.options.min_delay_us + self.rng.exponential(self.options.delay_mean_us);
         if let Some(slow_us) = self.slow.get(&(from, to)) {
             self.counters.slowed += 1;
             delay += slow_us;
@@ -289,8 +289,8 @@ impl Network {
         self.slow.clear();
         self.filter = None;
         self.max_len = None;
-        self.len_max_of = None;
-        self.len_max_to = None;
+        self.max_len_from = None;
+        self.max_len_to = None;
     }
 
     /// Every message on the link takes `extra_us` longer in this one direction.
@@ -305,12 +305,12 @@ impl Network {
 
     /// Whether an arriving message must be dropped because its connection closed after `sent_us`. A connection closes when it is
     /// reset, or when the restarted sender opens a new connection.
-    pub fn lost_in_reset(&mut self, sent_us: u64, from: Life, to: NodeId) -> bool {
+    pub fn lost_in_reset(&mut self, sent_us: u64, from: ProcessId, to: NodeId) -> bool {
         let link = (from.node, to);
-        let (life, first_us) = self.heard.entry(link).or_insert((from.number, sent_us));
-        let is_replaced = *life != from.number && sent_us <= *first_us;
-        if *life != from.number && !is_replaced {
-            (*life, *first_us) = (from.number, sent_us);
+        let (pid, first_us) = self.heard.entry(link).or_insert((from.number, sent_us));
+        let is_replaced = *pid != from.number && sent_us <= *first_us;
+        if *pid != from.number && !is_replaced {
+            (*pid, *first_us) = (from.number, sent_us);
         }
         let lost = is_replaced || self.reset_at.get(&link).is_some_and(|reset_us| sent_us <= *reset_us);
         self.counters.reset += u64::from(lost);
@@ -328,18 +328,18 @@ impl Network {
     }
 
     /// Makes the network drop each message from the node `from` if its body is larger than `max_len` bytes.
-    pub fn limit_len_of(&mut self, from: NodeId, max_len: usize) {
-        self.len_max_of = Some((from, max_len));
+    pub fn limit_len_from(&mut self, from: NodeId, max_len: usize) {
+        self.max_len_from = Some((from, max_len));
     }
 
     /// Makes the network drop each message to the node `to` if its body is larger than `max_len` bytes.
     pub fn limit_len_to(&mut self, to: NodeId, max_len: usize) {
-        self.len_max_to = Some((to, max_len));
+        self.max_len_to = Some((to, max_len));
     }
 
     /// Whether the network drops large messages to some node.
     pub fn is_limited(&self) -> bool {
-        self.len_max_to.is_some()
+        self.max_len_to.is_some()
     }
 
     /// Changes the network's delays and fault rates.

@@ -12,8 +12,8 @@ const RUNS: usize = 1;
 fn returns_and_transfers_cost_no_leader_and_no_write() {
     let seeds = (1..).filter(|seed| Profile::draw(*seed).calm).take(RUNS);
     let failed = seeds.filter_map(|seed| {
-        let ended = World::new(seed, TraceMode::Off).run();
-        ended.err().map(|violation| format!("seed {seed}: {violation}"))
+        let outcome = World::new(seed, TraceMode::Off).run();
+        outcome.err().map(|violation| format!("seed {seed}: {violation}"))
     });
     let failed: Vec<String> = failed.collect();
     assert!(failed.is_empty(), "{failed:#?}");

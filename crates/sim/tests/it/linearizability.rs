@@ -1,9 +1,9 @@
 //! Tests of the linearizability checker: it agrees with brute force, decides the textbook cases, and respects its step limit.
 
 use quorate_sim::check::linearizable::brute_force;
-use quorate_sim::check::linearizable::history::{Answer, Call, History, Kind, Object};
-use quorate_sim::check::linearizable::random::{self, Shape};
-use quorate_sim::check::linearizable::search::{Verdict, judge};
+use quorate_sim::check::linearizable::history::{Output, Call, History, Kind, Object};
+use quorate_sim::check::linearizable::random::{self, HistoryShape};
+use quorate_sim::check::linearizable::search::{Verdict, check_history};
 use quorate_sim::rng::Rng;
 
 const MAX_STEPS: u64 = 1_000_000;
@@ -19,9 +19,9 @@ fn check(kind: Kind, script: &str, linearizable: bool) {
         let rest = &word[2..];
         match (&word[1..2], rest.get(..1), rest) {
             ("?", ..) => history.give_up(process),
-            ("=", _, "ok") => history.answer(process, Answer::Done),
-            ("=", _, "no") => history.answer(process, Answer::Refused),
-            ("=", ..) => history.answer(process, Answer::Number(rest.parse().expect("a number"))),
+            ("=", _, "ok") => history.complete(process, Output::Done),
+            ("=", _, "no") => history.complete(process, Output::Refused),
+            ("=", ..) => history.complete(process, Output::Number(rest.parse().expect("a number"))),
             (_, Some("W"), _) => {
                 history.call(process, object, Call::Write(rest[1..].parse().expect("a number")))
             }
@@ -35,7 +35,7 @@ fn check(kind: Kind, script: &str, linearizable: bool) {
             _ => panic!("no such word: {word}"),
         }
     }
-    let verdict = judge(&history, MAX_STEPS).0;
+    let verdict = check_history(&history, MAX_STEPS).0;
     assert_eq!(verdict == Verdict::Linearizable, linearizable, "{script}: {verdict:?}");
     assert_eq!(brute_force::is_linearizable(&history), linearizable, "{script}, every order tried");
 }
@@ -87,16 +87,16 @@ fn the_search_agrees_with_trying_every_order_on_ten_thousand_small_histories() {
     let mut rng = Rng::stream(1, "small histories");
     let (mut good, mut bad) = (0, 0);
     for number in 0..10_000 {
-        let shape = Shape {
+        let shape = HistoryShape {
             operations: rng.between(2, 7),
             clients: rng.between(2, 5),
             objects: rng.between(1, 4),
             unknown_per_mille: 150,
             refused_per_mille: 50,
         };
-        let mut history = random::honest(&mut rng, shape);
+        let mut history = random::valid(&mut rng, shape);
         let forged = number % 3 != 0 && random::forge(&mut rng, &mut history);
-        let verdict = judge(&history, MAX_STEPS).0;
+        let verdict = check_history(&history, MAX_STEPS).0;
         let linearizable = brute_force::is_linearizable(&history);
         assert_eq!(
             verdict == Verdict::Linearizable,
@@ -113,16 +113,16 @@ fn the_search_agrees_with_trying_every_order_on_ten_thousand_small_histories() {
 #[test]
 fn a_large_honest_history_is_linearizable_and_a_forged_one_is_not() {
     let shape =
-        Shape { operations: 2_000, clients: 20, objects: 10, unknown_per_mille: 10, refused_per_mille: 10 };
+        HistoryShape { operations: 2_000, clients: 20, objects: 10, unknown_per_mille: 10, refused_per_mille: 10 };
     for seed in 0..5 {
         let mut rng = Rng::stream(seed, "large histories");
-        let history = random::honest(&mut rng, shape);
-        assert_eq!(judge(&history, MAX_STEPS).0, Verdict::Linearizable, "seed {seed}");
+        let history = random::valid(&mut rng, shape);
+        assert_eq!(check_history(&history, MAX_STEPS).0, Verdict::Linearizable, "seed {seed}");
         let mut forged = history;
         for _ in 0..5 {
             random::forge(&mut rng, &mut forged);
         }
-        let verdict = judge(&forged, MAX_STEPS).0;
+        let verdict = check_history(&forged, MAX_STEPS).0;
         assert!(matches!(verdict, Verdict::Broken { .. }), "seed {seed}: {verdict:?}");
     }
 }
@@ -137,8 +137,8 @@ fn the_deadline_ends_a_hard_search_without_a_verdict() {
         history.give_up(process);
     }
     history.call(20, object, Call::Read);
-    history.answer(20, Answer::Number(1));
-    let (verdict, effort) = judge(&history, 10_000);
+    history.complete(20, Output::Number(1));
+    let (verdict, effort) = check_history(&history, 10_000);
     assert_eq!(verdict, Verdict::Undecided { object });
     assert!(effort.steps <= 10_100, "{effort:?}");
 }
@@ -154,8 +154,8 @@ fn an_object_without_a_verdict_hides_no_broken_one() {
     }
     for (process, object) in [(20, hard), (21, wrong)] {
         history.call(process, object, Call::Read);
-        history.answer(process, Answer::Number(1));
+        history.complete(process, Output::Number(1));
     }
-    let verdict = judge(&history, 10_000).0;
+    let verdict = check_history(&history, 10_000).0;
     assert!(matches!(verdict, Verdict::Broken { object, .. } if object == wrong), "{verdict:?}");
 }

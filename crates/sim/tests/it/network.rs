@@ -2,8 +2,8 @@
 
 use quorate_raft::types::NodeId;
 use quorate_sim::rng::Rng;
-use quorate_sim::world::event::Life;
-use quorate_sim::world::network::{Arrivals, MessageKind, Network, NetworkOptions, Parcel};
+use quorate_sim::world::event::ProcessId;
+use quorate_sim::world::network::{Arrivals, MessageKind, Network, NetworkOptions, Packet};
 
 const ONE: NodeId = NodeId::new(1);
 const TWO: NodeId = NodeId::new(2);
@@ -13,44 +13,44 @@ fn network(options: NetworkOptions) -> Network {
     Network::new(options, Rng::stream(1, "network"))
 }
 
-fn life(node: NodeId, number: u64) -> Life {
-    Life { node, number }
+fn pid(node: NodeId, number: u64) -> ProcessId {
+    ProcessId { node, number }
 }
 
-fn parcel(from: NodeId, to: NodeId) -> Parcel {
-    Parcel { from, to, kind: MessageKind::Append, len: 1000 }
+fn packet(from: NodeId, to: NodeId) -> Packet {
+    Packet { from, to, kind: MessageKind::Append, len: 1000 }
 }
 
 #[test]
 fn a_reset_loses_what_is_under_way_and_nothing_later() {
     let mut network = network(NetworkOptions::healthy());
     network.reset(10, ONE, TWO);
-    assert!(network.lost_in_reset(9, life(ONE, 1), TWO));
-    assert!(!network.lost_in_reset(11, life(ONE, 1), TWO));
-    assert!(!network.lost_in_reset(9, life(TWO, 1), ONE), "the other direction is another connection");
+    assert!(network.lost_in_reset(9, pid(ONE, 1), TWO));
+    assert!(!network.lost_in_reset(11, pid(ONE, 1), TWO));
+    assert!(!network.lost_in_reset(9, pid(TWO, 1), ONE), "the other direction is another connection");
     assert_eq!(network.counters().reset, 1);
 }
 
 #[test]
 fn nothing_of_an_earlier_life_arrives_once_a_later_one_was_heard() {
     let mut network = network(NetworkOptions::healthy());
-    assert!(!network.lost_in_reset(5, life(ONE, 1), TWO));
-    assert!(!network.lost_in_reset(9, life(ONE, 2), TWO));
-    assert!(network.lost_in_reset(7, life(ONE, 1), TWO));
-    assert!(!network.lost_in_reset(8, life(ONE, 2), TWO), "messages of one life may overtake each other");
+    assert!(!network.lost_in_reset(5, pid(ONE, 1), TWO));
+    assert!(!network.lost_in_reset(9, pid(ONE, 2), TWO));
+    assert!(network.lost_in_reset(7, pid(ONE, 1), TWO));
+    assert!(!network.lost_in_reset(8, pid(ONE, 2), TWO), "messages of one life may overtake each other");
 }
 
 #[test]
 fn a_kind_or_size_that_does_not_pass_is_lost_until_the_links_are_healed() {
     let mut network = network(NetworkOptions::healthy());
     network.filter(MessageKind::Append);
-    assert_eq!(network.judge(0, parcel(ONE, TWO)), LOST);
+    assert_eq!(network.route(0, packet(ONE, TWO)), LOST);
     network.heal();
     network.limit_len(999);
-    assert_eq!(network.judge(0, parcel(ONE, TWO)), LOST);
-    assert_eq!(network.judge(0, Parcel { len: 999, ..parcel(ONE, TWO) }).all().count(), 1);
+    assert_eq!(network.route(0, packet(ONE, TWO)), LOST);
+    assert_eq!(network.route(0, Packet { len: 999, ..packet(ONE, TWO) }).all().count(), 1);
     network.heal();
-    assert_eq!(network.judge(0, parcel(ONE, TWO)).all().count(), 1);
+    assert_eq!(network.route(0, packet(ONE, TWO)).all().count(), 1);
     assert_eq!((network.counters().filtered, network.counters().too_large), (1, 1));
 }
 
@@ -58,24 +58,24 @@ fn a_kind_or_size_that_does_not_pass_is_lost_until_the_links_are_healed() {
 fn a_slow_link_is_slow_in_its_direction_only() {
     let mut network = network(NetworkOptions::healthy());
     network.slow(ONE, TWO, 1_000_000);
-    assert!(network.judge(0, parcel(ONE, TWO)).first >= Some(1_000_000));
-    assert!(network.judge(0, parcel(TWO, ONE)).first < Some(1_000_000));
+    assert!(network.route(0, packet(ONE, TWO)).first >= Some(1_000_000));
+    assert!(network.route(0, packet(TWO, ONE)).first < Some(1_000_000));
 }
 
 #[test]
 fn a_cut_holds_in_its_direction_only() {
     let mut network = network(NetworkOptions::healthy());
     network.cut(ONE, TWO);
-    assert_eq!(network.judge(0, parcel(ONE, TWO)), LOST);
-    assert_eq!(network.judge(0, parcel(TWO, ONE)).all().count(), 1);
+    assert_eq!(network.route(0, packet(ONE, TWO)), LOST);
+    assert_eq!(network.route(0, packet(TWO, ONE)).all().count(), 1);
     network.heal();
-    assert_eq!(network.judge(0, parcel(ONE, TWO)).all().count(), 1);
+    assert_eq!(network.route(0, packet(ONE, TWO)).all().count(), 1);
 }
 
 #[test]
 fn an_ordered_link_never_lets_a_message_overtake_another() {
     let mut network = network(NetworkOptions::healthy());
-    let arrivals: Vec<u64> = (0..1000).flat_map(|now| network.judge(now, parcel(ONE, TWO)).all()).collect();
+    let arrivals: Vec<u64> = (0..1000).flat_map(|now| network.route(now, packet(ONE, TWO)).all()).collect();
     assert_eq!(arrivals.len(), 1000);
     assert!(arrivals.is_sorted());
 }
@@ -90,7 +90,7 @@ fn loss_repetition_and_reordering_happen_and_are_counted() {
         ..NetworkOptions::healthy()
     };
     let mut network = network(options);
-    let arrivals: Vec<u64> = (0..1000).flat_map(|now| network.judge(now, parcel(ONE, TWO)).all()).collect();
+    let arrivals: Vec<u64> = (0..1000).flat_map(|now| network.route(now, packet(ONE, TWO)).all()).collect();
     let counters = network.counters();
     assert_eq!(arrivals.len() as u64, 1000 - counters.lost + counters.repeated);
     assert!(counters.lost > 0 && counters.repeated > 0 && counters.straggled > 0);

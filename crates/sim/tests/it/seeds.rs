@@ -1,7 +1,7 @@
 //! Tests of whole runs: a seed always gives the same run, and a few seeds pass all checks.
 
 use quorate_sim::faults::class::{CLASSES, Class};
-use quorate_sim::runner::profile::{Faults, Leases, Limits, Profile, SECOND_US};
+use quorate_sim::runner::profile::{FaultRates, Leases, Limits, Profile, SECOND_US};
 use quorate_sim::world::World;
 use quorate_sim::world::trace::TraceMode;
 
@@ -52,13 +52,13 @@ fn an_ambush_asks_a_leader_with_a_lease_after_another_has_written() {
     for seed in 1..=4 {
         let drawn = Profile::draw(seed);
         let leases = Leases { drift_percent: 25, without: 0 };
-        let weights = CLASSES.iter().map(|class| u64::from(*class == Class::Ambush)).collect();
-        let faults = Faults {
+        let weights = CLASSES.iter().map(|class| u64::from(*class == Class::LeaseAttack)).collect();
+        let faults = FaultRates {
             pause_us: SECOND_US / 2,
             weights,
             delay_mean_us: 200,
             sync_mean_us: 200,
-            ..Faults::default()
+            ..FaultRates::default()
         };
         let limits = Limits { leases, ..Limits::ordinary() };
         let profile = Profile { nodes: 5, clients: 2, limits, faults, ..drawn }.lasting(20 * SECOND_US);
@@ -80,17 +80,17 @@ fn a_hostile_member_stops_nobody() {
         let drawn = Profile::draw(seed);
         #[expect(clippy::wildcard_enum_match_arm, reason = "all others are off")]
         let weight = |class: &Class| match class {
-            Class::Hostile => 10,
+            Class::Forgery => 10,
             Class::Kill | Class::Partition | Class::PowerLossOfLeader | Class::Campaign => 1,
             _ => 0,
         };
         let weights = CLASSES.iter().map(weight).collect();
-        let faults = Faults {
+        let faults = FaultRates {
             pause_us: SECOND_US / 20,
             weights,
             delay_mean_us: 200,
             sync_mean_us: 200,
-            ..Faults::default()
+            ..FaultRates::default()
         };
         let nodes = 3 + seed % 3;
         let profile = Profile { nodes, clients: 2, limits: Limits::ordinary(), faults, ..drawn };
@@ -99,7 +99,7 @@ fn a_hostile_member_stops_nobody() {
     }
     let refused = sum.counters.get("hostile: message refused").copied().unwrap_or(0);
     assert!(refused > 1_000, "most of what it says is refused: {refused}");
-    assert!(sum.answered_faulty > 100, "the others go on serving: {sum:?}");
+    assert!(sum.responses_under_faults > 100, "the others go on serving: {sum:?}");
 }
 
 /// Disks are wiped at any moment, also during the bootstrap. While a majority keeps its disks the cluster recovers, and it never has two histories.
@@ -115,10 +115,10 @@ fn wiped_disks_lose_nothing() {
             Class::Partition,
             Class::Campaign,
         ];
-        let strikes =
+        let is_injected =
             |class: &Class| if *class == Class::Wipe { 8 } else { u64::from(others.contains(class)) };
-        let faults = Faults {
-            weights: CLASSES.iter().map(strikes).collect(),
+        let faults = FaultRates {
+            weights: CLASSES.iter().map(is_injected).collect(),
             pause_us: SECOND_US / 4,
             ..drawn.faults.clone()
         };
@@ -139,12 +139,12 @@ fn older_copies_of_disks_lose_nothing() {
     for seed in 1..=12 {
         let drawn = Profile::draw(seed);
         let others = [Class::Kill, Class::PowerLossOfLeader, Class::Isolation, Class::Partition];
-        let copies = [Class::OlderCopy, Class::SecondProcess];
-        let strikes = |class: &Class| {
+        let copies = [Class::DiskRollback, Class::SecondProcess];
+        let is_injected = |class: &Class| {
             if copies.contains(class) { 10 } else { u64::from(others.contains(class)) * 2 }
         };
-        let weights = CLASSES.iter().map(strikes).collect();
-        let faults = Faults { weights, pause_us: SECOND_US / 2, damage_from_us: 0, ..drawn.faults.clone() };
+        let weights = CLASSES.iter().map(is_injected).collect();
+        let faults = FaultRates { weights, pause_us: SECOND_US / 2, damage_from_us: 0, ..drawn.faults.clone() };
         let nodes = 3 + seed % 3;
         let profile = Profile { calm: false, nodes, clients: 3, faults, ..drawn }.lasting(20 * SECOND_US);
         sum.add(&check_world(seed, World::with_profile(seed, profile, TraceMode::Off)));

@@ -9,21 +9,21 @@ use std::sync::atomic::{AtomicU64, Ordering};
 
 use bytes::Bytes;
 use quorate_replica::state_machine::{Codec, Context, DecodeError, Snapshot, StateMachine};
-use quorate_sim::runner::outcome::Ended;
+use quorate_sim::runner::outcome::RunOutcome;
 use quorate_sim::runner::profile::Profile;
 use quorate_sim::world::trace::TraceMode;
 use quorate_sim::{Failure, Rng, Simulation};
 
 /// A bug that is planted in the test state machine.
 #[derive(Copy, Clone, PartialEq, Eq, Debug)]
-enum Mistake {
+enum Bug {
     None,
     /// The reply differs between instances of the state machine, as if it depended on the order of a hash map.
-    ReplyOfItsOwn,
+    NondeterministicReply,
     /// The state differs between instances of the state machine, but no reply shows the difference.
-    StateOfItsOwn,
+    NondeterministicState,
     /// The snapshot omits the command counter. Every reply contains that counter, so a restored state machine gives wrong replies.
-    HalfASnapshot,
+    IncompleteSnapshot,
     /// The state machine fails to restore any snapshot.
     NoRestore,
     /// The state machine panics at its fifth command.
@@ -33,16 +33,16 @@ enum Mistake {
     /// Planted bug: decoding a reply fails if the reply's `commands` field is 7.
     LossyReply,
     /// `wake` changes the state differently on each instance of the state machine.
-    WakeOfItsOwn,
+    NondeterministicWake,
     /// `wake_at_ms` returns different times on different nodes.
-    TimerOfItsOwn,
+    NondeterministicTimer,
     /// Planted bug: the state machine loses its timer when it restores a snapshot.
     TimerForgotten,
 }
 
 /// The test state machine: a jar to which each command adds coins.
 struct Jar {
-    mistake: Mistake,
+    bug: Bug,
     number: u64,
     coins: u64,
     commands: u64,
@@ -73,32 +73,32 @@ impl StateMachine for Jar {
         self.empty_at_ms = context.timestamp_ms + put.coins;
         self.coins += put.coins;
         self.commands += 1;
-        assert!(self.mistake != Mistake::Panics || self.commands < 5, "the jar is full");
+        assert!(self.bug != Bug::Panics || self.commands < 5, "the jar is full");
         let own = self.number % 2;
-        self.secret += if self.mistake == Mistake::StateOfItsOwn { own } else { 0 };
-        let shown = if self.mistake == Mistake::ReplyOfItsOwn { own } else { 0 };
-        Count { commands: self.commands + shown, refuses_seven: self.mistake == Mistake::LossyReply }
+        self.secret += if self.bug == Bug::NondeterministicState { own } else { 0 };
+        let shown = if self.bug == Bug::NondeterministicReply { own } else { 0 };
+        Count { commands: self.commands + shown, refuses_seven: self.bug == Bug::LossyReply }
     }
 
     fn wake_at_ms(&self) -> Option<u64> {
-        let own = if self.mistake == Mistake::TimerOfItsOwn { self.number % 2 } else { 0 };
+        let own = if self.bug == Bug::NondeterministicTimer { self.number % 2 } else { 0 };
         (self.empty_at_ms > 0).then_some(self.empty_at_ms + own)
     }
 
     fn wake(&mut self, context: &Context) {
         assert!((1..=context.timestamp_ms).contains(&self.empty_at_ms), "the timer is due");
         self.empty_at_ms = context.timestamp_ms + 20;
-        self.coins = if self.mistake == Mistake::WakeOfItsOwn { self.number % 2 } else { 0 };
+        self.coins = if self.bug == Bug::NondeterministicWake { self.number % 2 } else { 0 };
     }
 
     fn snapshot(&self, _level: u16) -> Snapshot {
-        let commands = if self.mistake == Mistake::HalfASnapshot { 0 } else { self.commands };
+        let commands = if self.bug == Bug::IncompleteSnapshot { 0 } else { self.commands };
         let words = [self.coins, commands, self.secret, self.empty_at_ms];
         Box::new(move |out| words.iter().try_for_each(|word| out.write_all(&word.to_le_bytes())))
     }
 
     fn restore(&mut self, source: &mut dyn io::Read) -> io::Result<()> {
-        if self.mistake == Mistake::NoRestore {
+        if self.bug == Bug::NoRestore {
             return Err(io::Error::other("not now"));
         }
         for field in [&mut self.coins, &mut self.commands, &mut self.secret, &mut self.empty_at_ms] {
@@ -106,7 +106,7 @@ impl StateMachine for Jar {
             source.read_exact(&mut word)?;
             *field = u64::from_le_bytes(word);
         }
-        if self.mistake == Mistake::TimerForgotten {
+        if self.bug == Bug::TimerForgotten {
             self.empty_at_ms = 0;
         }
         Ok(())
@@ -141,28 +141,28 @@ impl Codec for Count {
 }
 
 /// A simulation of the state machine `Jar` with the given bug. The instances of `Jar` are numbered from 0.
-fn jars(mistake: Mistake) -> Simulation<Jar> {
+fn jars(bug: Bug) -> Simulation<Jar> {
     let made = Arc::new(AtomicU64::new(0));
     let jar = move || {
         let number = made.fetch_add(1, Ordering::Relaxed);
-        Jar { mistake, number, coins: 0, commands: 0, secret: 0, empty_at_ms: 0 }
+        Jar { bug, number, coins: 0, commands: 0, secret: 0, empty_at_ms: 0 }
     };
     let put =
-        move |chance: &mut Rng| Put { coins: chance.below(1000), forgets: mistake == Mistake::LossyCommand };
+        move |rng: &mut Rng| Put { coins: rng.below(1000), forgets: bug == Bug::LossyCommand };
     Simulation::new(jar, put).seeds(1..=8)
 }
 
 /// Runs the simulation with the given bug and returns the first failure, which must break `rule`.
-fn check(mistake: Mistake, exit_code: u8, rule: &str) -> Failure {
-    let failure = jars(mistake).run().expect_err("the mistake is caught");
-    assert!(failure.story.contains(rule), "{mistake:?} breaks \"{rule}\", not this: {failure}");
+fn check(bug: Bug, exit_code: u8, rule: &str) -> Failure {
+    let failure = jars(bug).run().expect_err("the mistake is caught");
+    assert!(failure.message.contains(rule), "{bug:?} breaks \"{rule}\", not this: {failure}");
     assert_eq!(failure.exit_code, exit_code, "{failure}");
     failure
 }
 
 #[test]
 fn a_sound_machine_holds() {
-    let report = jars(Mistake::None).run().expect("it is sound");
+    let report = jars(Bug::None).run().expect("it is sound");
     assert!(report.acknowledged > 500, "clients get answers: {report:?}");
     let kills = ["kill", "power loss", "partition"].map(|fault| report.counters.get(fault));
     assert!(kills.iter().flatten().count() > 1, "faults happen: {:?}", report.counters);
@@ -171,33 +171,33 @@ fn a_sound_machine_holds() {
 /// Regression test: the simulator never called `wake_at_ms` and `wake` of a user's state machine, and reported success.
 #[test]
 fn mistakes_in_timers_are_caught() {
-    check(Mistake::WakeOfItsOwn, 11, "wake(): both replied nothing");
-    check(Mistake::TimerOfItsOwn, 11, "`wake_at_ms` of ");
-    let forgetful = jars(Mistake::TimerForgotten).state(|jar| jar.commands.to_string());
+    check(Bug::NondeterministicWake, 11, "wake(): both replied nothing");
+    check(Bug::NondeterministicTimer, 11, "`wake_at_ms` of ");
+    let forgetful = jars(Bug::TimerForgotten).state(|jar| jar.commands.to_string());
     let rule = |seed| forgetful.replay(seed, TraceMode::Off).0.rule().to_owned();
     assert!((1..=8).any(|seed| rule(seed) == "a snapshot keeps the timers"));
 }
 
 #[test]
 fn replies_that_differ_are_caught() {
-    let failure = check(Mistake::ReplyOfItsOwn, 11, "safety: every node gives the same reply: at ");
-    assert!(failure.story.contains("Put { coins: "), "the command is named: {failure}");
-    assert!(failure.story.contains("replied Count { commands: 1, "), "so are the replies: {failure}");
+    let failure = check(Bug::NondeterministicReply, 11, "safety: every node gives the same reply: at ");
+    assert!(failure.message.contains("Put { coins: "), "the command is named: {failure}");
+    assert!(failure.message.contains("replied Count { commands: 1, "), "so are the replies: {failure}");
 }
 
 #[test]
 fn states_that_differ_without_any_reply_that_shows_it_are_caught() {
-    check(Mistake::StateOfItsOwn, 11, "every node has the same state");
-    let shown = jars(Mistake::StateOfItsOwn).state(|jar| format!("secret {}", jar.secret));
+    check(Bug::NondeterministicState, 11, "every node has the same state");
+    let shown = jars(Bug::NondeterministicState).state(|jar| format!("secret {}", jar.secret));
     let failure = shown.run().expect_err("the mistake is caught");
-    assert!(failure.story.contains("then had secret 1"), "the states are shown: {failure}");
-    let blind = jars(Mistake::StateOfItsOwn).state(|jar| format!("{} coins", jar.coins));
+    assert!(failure.message.contains("then had secret 1"), "the states are shown: {failure}");
+    let blind = jars(Bug::NondeterministicState).state(|jar| format!("{} coins", jar.coins));
     blind.seeds(1..=2).run().expect("nobody looks at the secret");
 }
 
 #[test]
 fn one_node_alone_is_held_against_the_log() {
-    let jars = jars(Mistake::ReplyOfItsOwn).seconds(2);
+    let jars = jars(Bug::NondeterministicReply).seconds(2);
     let alone = (1..=50).filter(|seed| Profile::draw(*seed).nodes == 1);
     let rules: BTreeSet<String> =
         alone.map(|seed| jars.replay(seed, TraceMode::Off).0.rule().to_owned()).collect();
@@ -211,29 +211,29 @@ fn one_node_alone_is_held_against_the_log() {
 fn what_a_snapshot_leaves_out_is_caught() {
     // The simulator can detect an incomplete snapshot at a restart, when a node installs a snapshot, or in the final check. The first broken rule
     // differs between these cases, so the test accepts any rule in the list `rules`.
-    let failure = check(Mistake::HalfASnapshot, 11, "");
+    let failure = check(Bug::IncompleteSnapshot, 11, "");
     let rules = [
         "a restored machine goes on as the one that wrote",
         "every node gives the same reply",
         "every node has the same state",
     ];
-    assert!(rules.iter().any(|rule| failure.story.contains(rule)), "{failure}");
+    assert!(rules.iter().any(|rule| failure.message.contains(rule)), "{failure}");
     assert!(failure.repeats, "{failure}");
-    check(Mistake::NoRestore, 11, "a snapshot can be restored");
+    check(Bug::NoRestore, 11, "a snapshot can be restored");
 }
 
 #[test]
 fn a_codec_that_loses_something_is_caught() {
-    check(Mistake::LossyCommand, 11, "a command is read back as it was written");
-    let failure = check(Mistake::LossyReply, 11, "a reply is read back as it was written");
-    assert!(failure.story.contains("seven is not taken"), "{failure}");
+    check(Bug::LossyCommand, 11, "a command is read back as it was written");
+    let failure = check(Bug::LossyReply, 11, "a reply is read back as it was written");
+    assert!(failure.message.contains("seven is not taken"), "{failure}");
 }
 
 #[test]
 fn a_panic_is_told_with_its_place() {
-    let failure = check(Mistake::Panics, 10, "panic: the jar is full");
-    assert!(failure.story.contains("the machine of n"), "the node is named: {failure}");
-    assert!(failure.story.contains("applying Put { coins: "), "so is the command: {failure}");
+    let failure = check(Bug::Panics, 10, "panic: the jar is full");
+    assert!(failure.message.contains("the machine of n"), "the node is named: {failure}");
+    assert!(failure.message.contains("applying Put { coins: "), "so is the command: {failure}");
 }
 
 #[test]
@@ -241,16 +241,16 @@ fn an_invariant_is_held_after_each_command() {
     let few = |jar: &Jar| {
         if jar.commands < 4 { Ok(()) } else { Err(format!("{} commands", jar.commands)) }
     };
-    let failure = jars(Mistake::None).invariant(few).run().expect_err("more commands come");
+    let failure = jars(Bug::None).invariant(few).run().expect_err("more commands come");
     assert_eq!(failure.exit_code, 11);
-    assert!(failure.story.contains("safety: the invariant holds: at "), "{failure}");
-    assert!(failure.story.contains(": 4 commands\n  the commands before it:\n"), "{failure}");
-    assert_eq!(failure.story.matches(" -> Count").count(), 3, "three came before it: {failure}");
+    assert!(failure.message.contains("safety: the invariant holds: at "), "{failure}");
+    assert!(failure.message.contains(": 4 commands\n  the commands before it:\n"), "{failure}");
+    assert_eq!(failure.message.matches(" -> Count").count(), 3, "three came before it: {failure}");
 }
 
 #[test]
 fn a_failure_names_the_seed_first_and_last_and_how_to_repeat_it() {
-    let failed = catch_unwind(|| jars(Mistake::HalfASnapshot).seeds(3..=40).check());
+    let failed = catch_unwind(|| jars(Bug::IncompleteSnapshot).seeds(3..=40).check());
     let words = failed.expect_err("the mistake is caught");
     let words = words.downcast_ref::<String>().expect("a failure has words");
     let seed =
@@ -266,16 +266,16 @@ fn a_failure_names_the_seed_first_and_last_and_how_to_repeat_it() {
 
 #[test]
 fn a_machine_that_takes_from_outside_is_told_so() {
-    let failure = check(Mistake::ReplyOfItsOwn, 11, "same reply");
-    let told = failure.to_string().contains("it ends otherwise, so the machine takes something from outside");
-    assert_eq!(told, !failure.repeats, "{failure}");
+    let failure = check(Bug::NondeterministicReply, 11, "same reply");
+    let record = failure.to_string().contains("it ends otherwise, so the machine takes something from outside");
+    assert_eq!(record, !failure.repeats, "{failure}");
 }
 
 #[test]
 fn a_seed_is_replayed_line_for_line_with_what_the_machine_said() {
-    let jars = jars(Mistake::None);
+    let jars = jars(Bug::None);
     let [one, two] = [(); 2].map(|()| jars.replay(5, TraceMode::Keep));
-    assert!(matches!((&one.0, &two.0), (Ended::Held(_), Ended::Held(_))));
+    assert!(matches!((&one.0, &two.0), (RunOutcome::Passed(_), RunOutcome::Passed(_))));
     assert_eq!(one.1.lines(), two.1.lines());
     let says = |line: &&String| line.contains(" applied ") && line.contains("Put { coins: ");
     assert!(one.1.lines().iter().filter(says).count() > 20, "each command of each node is a line");

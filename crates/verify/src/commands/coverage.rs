@@ -5,7 +5,7 @@ use std::ops::ControlFlow;
 use std::process::ExitCode;
 
 use quorate_sim::runner::coverage;
-use quorate_sim::runner::outcome::Ended;
+use quorate_sim::runner::outcome::RunOutcome;
 use quorate_sim::world::Report;
 
 /// The combined statistics and coverage counters of many simulation runs.
@@ -20,15 +20,15 @@ impl Table {
     /// Adds the statistics of a passed run to the table. For a failed run, calls `failed` and returns `Break` with the resulting exit code.
     pub(crate) fn take(
         &mut self,
-        ended: &Ended,
-        failed: impl FnOnce(&Ended) -> ExitCode,
+        outcome: &RunOutcome,
+        failed: impl FnOnce(&RunOutcome) -> ExitCode,
     ) -> ControlFlow<ExitCode> {
-        match ended {
-            Ended::Held(report) => {
+        match outcome {
+            RunOutcome::Passed(report) => {
                 self.add(report);
                 ControlFlow::Continue(())
             }
-            Ended::Broken(_) | Ended::Panicked(_) => ControlFlow::Break(failed(ended)),
+            RunOutcome::Violated(_) | RunOutcome::Panicked(_) => ControlFlow::Break(failed(outcome)),
         }
     }
 

@@ -4,9 +4,9 @@ use std::process::ExitCode;
 
 use quorate_verify::explore::counterexample;
 use quorate_verify::explore::model::{Bounds, Start};
-use quorate_verify::explore::search::{Ended, Found, Limits, Search};
+use quorate_verify::explore::search::{SearchOutcome, SearchResult, Limits, Search};
 use quorate_verify::explore::state::Budgets;
-use quorate_verify::explore::topology::{Changes, World};
+use quorate_verify::explore::topology::{Changes, Topology};
 
 const USAGE: &str = "\
 quorate-sim explore       every state of a cluster that starts empty, breadth first
@@ -50,23 +50,23 @@ pub(crate) fn explore(options: &[&str]) -> ExitCode {
     let watch = crate::stopwatch();
     let mut search = Search::new(bounds, limits);
     if levels {
-        search.tell_levels(Box::new(|depth, states| println!("{states} states within {depth} steps")));
+        search.on_level(Box::new(|depth, states| println!("{states} states within {depth} steps")));
     }
     let found = search.run();
     let millis = watch().max(1);
     print_found(&found, millis);
-    match &found.ended {
-        Ended::Complete => {
+    match &found.outcome {
+        SearchOutcome::Complete => {
             println!("complete: all rules held in every state");
             ExitCode::SUCCESS
         }
-        Ended::Limit(what) => {
+        SearchOutcome::Limit(what) => {
             println!("not complete: the limit of {what} was reached; all rules held in what was seen");
             ExitCode::from(1)
         }
-        Ended::Broken(violation, path) => {
+        SearchOutcome::Broken(violation, path) => {
             println!("a shortest path, {} steps:", path.len());
-            for line in counterexample::tell(search.model(), path, violation) {
+            for line in counterexample::format(search.model(), path, violation) {
                 println!("{line}");
             }
             ExitCode::from(11)
@@ -74,8 +74,8 @@ pub(crate) fn explore(options: &[&str]) -> ExitCode {
     }
 }
 
-fn print_found(found: &Found, millis: u64) {
-    let (locals, messages) = found.parts;
+fn print_found(found: &SearchResult, millis: u64) {
+    let (locals, messages) = found.tables;
     println!(
         "{} states in {}.{:03} s, {} states/s; {} actions, depth {}, widest level {}",
         found.states,
@@ -95,36 +95,36 @@ fn print_found(found: &Found, millis: u64) {
 
 fn parse(options: &[&str]) -> Option<(Bounds, Limits)> {
     let budgets = Budgets { proposals: 2, crashes: 1, ..Budgets::default() };
-    let world = World::from_voters(3);
-    let mut bounds = Bounds { world, start: Start::Empty, terms: 2, budgets, forgets_dead: true };
+    let topology = Topology::from_voters(3);
+    let mut bounds = Bounds { topology, start: Start::Empty, terms: 2, budgets, prunes_dead: true };
     let mut limits = Limits { max_states: 100_000_000, max_bytes: 2 << 30 };
     let mut rest = options;
     while let Some((option, after)) = rest.split_first() {
         rest = after;
         match *option {
             "--donation" => {
-                bounds.world.donation = true;
+                bounds.topology.donation = true;
                 continue;
             }
             "--one-entry" => {
-                bounds.world.one_entry = true;
+                bounds.topology.one_entry = true;
                 continue;
             }
             "--led" => {
-                bounds.start = Start::Led;
+                bounds.start = Start::Elected;
                 continue;
             }
             "--figure-8" => {
                 (bounds.start, bounds.terms) = (Start::Figure8, bounds.terms.max(4));
-                bounds.world = World { nodes: 5, one_entry: true, ..bounds.world };
+                bounds.topology = Topology { nodes: 5, one_entry: true, ..bounds.topology };
                 continue;
             }
             "--unreduced" => {
-                bounds.forgets_dead = false;
+                bounds.prunes_dead = false;
                 continue;
             }
             "--duplicate" => {
-                bounds.world.messages_stay = true;
+                bounds.topology.duplicates = true;
                 continue;
             }
             _ => {}
@@ -132,7 +132,7 @@ fn parse(options: &[&str]) -> Option<(Bounds, Limits)> {
         let (value, after) = rest.split_first()?;
         rest = after;
         match *option {
-            "--nodes" => bounds.world.nodes = value.parse().ok().filter(|nodes| (1..=7).contains(nodes))?,
+            "--nodes" => bounds.topology.nodes = value.parse().ok().filter(|nodes| (1..=7).contains(nodes))?,
             "--terms" => bounds.terms = value.parse().ok()?,
             "--entries" => bounds.budgets.proposals = value.parse().ok()?,
             "--crashes" => bounds.budgets.crashes = value.parse().ok()?,
@@ -142,16 +142,16 @@ fn parse(options: &[&str]) -> Option<(Bounds, Limits)> {
             "--installs" => bounds.budgets.installs = value.parse().ok()?,
             "--transfers" => bounds.budgets.transfers = value.parse().ok()?,
             "--changes" => bounds.budgets.changes = value.parse().ok()?,
-            "--change" => allow(&mut bounds.world.changes, value)?,
-            "--spares" => bounds.world.spares = value.parse().ok().filter(|spares| *spares <= 4)?,
-            "--silences" => bounds.budgets.silences = value.parse().ok()?,
+            "--change" => allow(&mut bounds.topology.changes, value)?,
+            "--spares" => bounds.topology.spares = value.parse().ok().filter(|spares| *spares <= 4)?,
+            "--silences" => bounds.budgets.quorum_timeouts = value.parse().ok()?,
             "--max-states" => limits.max_states = value.parse().ok()?,
             "--max-bytes" => limits.max_bytes = value.parse().ok()?,
             _ => return None,
         }
     }
-    if bounds.budgets.changes > 0 && !bounds.world.changes.any() {
-        bounds.world.changes = Changes::ALL;
+    if bounds.budgets.changes > 0 && !bounds.topology.changes.any() {
+        bounds.topology.changes = Changes::ALL;
     }
     Some((bounds, limits))
 }

@@ -2,7 +2,7 @@
 
 use std::process::ExitCode;
 
-use quorate_verify::partitions::{MAX_TIMEOUTS, SHAPES};
+use quorate_verify::partitions::{MAX_TIMEOUTS, PARTITIONS};
 
 /// Measures how long the cluster is unavailable in each kind of partial network partition, and prints the percentiles of that time. Each kind is run
 /// with `seeds` seeds, starting at seed `from`.
@@ -12,24 +12,24 @@ pub(crate) fn run(from: u64, seeds: u64) -> ExitCode {
     );
     println!("| shape | p50 | p90 | p99 | max | none within {MAX_TIMEOUTS} |");
     println!("|---|---|---|---|---|---|");
-    for shape in SHAPES {
+    for partition in PARTITIONS {
         let (mut took, mut never) = (Vec::new(), 0);
         for seed in from..from.saturating_add(seeds) {
-            match shape.measure(seed) {
+            match partition.measure(seed) {
                 Ok(Some(thousandths)) => took.push(thousandths),
                 Ok(None) => {
                     never += 1;
                     took.push(u64::MAX);
                 }
                 Err(violation) => {
-                    println!("{}, seed {seed}: {violation}", shape.name());
+                    println!("{}, seed {seed}: {violation}", partition.name());
                     return ExitCode::from(11);
                 }
             }
         }
         took.sort_unstable();
         let [p50, p90, p99, max] = [50, 90, 99, 100].map(|percent| in_timeouts(percentile(&took, percent)));
-        println!("| {} | {p50} | {p90} | {p99} | {max} | {never} |", shape.name());
+        println!("| {} | {p50} | {p90} | {p99} | {max} | {never} |", partition.name());
     }
     ExitCode::SUCCESS
 }

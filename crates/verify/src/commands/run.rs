@@ -3,83 +3,83 @@
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::process::ExitCode;
 
-use quorate_sim::runner::outcome::{Ended, attempt};
+use quorate_sim::runner::outcome::{RunOutcome, run_to_end};
 use quorate_sim::runner::profile::Profile;
 use quorate_sim::world::World;
 use quorate_sim::world::trace::{LEGEND, TraceMode};
-use quorate_verify::run_config::Recipe;
+use quorate_verify::run_config::RunConfig;
 
 use super::coverage::print_report;
 
 /// Executes one run and prints a summary.
-pub(crate) fn run(recipe: &Recipe) -> ExitCode {
-    let mut world = recipe.world(TraceMode::Keep);
-    let ended = attempt(&mut world);
-    let seed = recipe.seed;
+pub(crate) fn run(config: &RunConfig) -> ExitCode {
+    let mut world = config.world(TraceMode::Keep);
+    let outcome = run_to_end(&mut world);
+    let seed = config.seed;
     println!("seed {seed}: {}", about(world.profile()));
-    if ended.exit_code() != 0 {
+    if outcome.exit_code() != 0 {
         print_lines(&world, LINES_SHORT);
     }
-    println!("seed {seed}: {}", ended.story());
-    match &ended {
-        Ended::Held(report) => {
+    println!("seed {seed}: {}", outcome.describe());
+    match &outcome {
+        RunOutcome::Passed(report) => {
             print_report(report);
-            println!("seed {seed}: unseed {:016x}", report.unseed);
+            println!("seed {seed}: unseed {:016x}", report.digest);
         }
-        Ended::Broken(_) | Ended::Panicked(_) => println!("all of it: {}", recipe.command("replay")),
+        RunOutcome::Violated(_) | RunOutcome::Panicked(_) => println!("all of it: {}", config.command("replay")),
     }
-    println!("seed {seed}: exit code {}", ended.exit_code());
-    ExitCode::from(ended.exit_code())
+    println!("seed {seed}: exit code {}", outcome.exit_code());
+    ExitCode::from(outcome.exit_code())
 }
 
 /// Executes one run and prints its trace, a sequence diagram, and the final state of each node.
-pub(crate) fn replay(recipe: &Recipe, all: bool) -> ExitCode {
-    let mut world = recipe.world(TraceMode::Keep);
+pub(crate) fn replay(config: &RunConfig, all: bool) -> ExitCode {
+    let mut world = config.world(TraceMode::Keep);
     // Silence the panic hook: a panic is printed later, as part of the report.
     std::panic::set_hook(Box::new(|_| {}));
-    let ended = attempt(&mut world);
-    let seed = recipe.seed;
-    println!("seed {seed}: {recipe}");
+    let outcome = run_to_end(&mut world);
+    let seed = config.seed;
+    println!("seed {seed}: {config}");
     println!("seed {seed}: {}", about(world.profile()));
-    println!("seed {seed}: {}", ended.story().lines().next().unwrap_or_default());
+    println!("seed {seed}: {}", outcome.describe().lines().next().unwrap_or_default());
     print_lines(&world, if all { usize::MAX } else { LINES_LONG });
     println!("\n== the last messages, and what happened between them");
     for row in world.trace().diagram().draw(world.nodes_len(), DIAGRAM_ROWS) {
         println!("{}", row.trim_end());
     }
-    println!("\n== the faults that struck{}", struck(&world));
+    println!("\n== the faults that struck{}", injected(&world));
     println!("\n== how everybody stood at {}", time(world.now_us()));
     match catch_unwind(AssertUnwindSafe(|| world.describe())) {
         Ok(text) => println!("{text}"),
         Err(_) => println!("the panic left nothing to look at"),
     }
     println!("\n== the verdict");
-    match &ended {
-        Ended::Held(report) => print_report(report),
-        Ended::Broken(violation) => {
+    match &outcome {
+        RunOutcome::Passed(report) => print_report(report),
+        RunOutcome::Violated(violation) => {
             println!("broken rule: {}", violation.rule);
             // Print only the first line of the violation. In a liveness failure, the other lines repeat the node states printed above.
             println!("by:          {}", violation.what.lines().next().unwrap_or_default());
-            println!("smaller:     {}", recipe.command("shrink"));
+            println!("smaller:     {}", config.command("shrink"));
         }
-        Ended::Panicked(message) => {
+        RunOutcome::Panicked(message) => {
             println!("panic:   {message}");
-            println!("smaller: {}", recipe.command("shrink"));
+            println!("smaller: {}", config.command("shrink"));
         }
     }
-    println!("seed {seed}: exit code {}", ended.exit_code());
-    ExitCode::from(ended.exit_code())
+    println!("seed {seed}: exit code {}", outcome.exit_code());
+    ExitCode::from(outcome.exit_code())
 }
 
 /// Executes the same run twice and checks that both traces are equal.
-pub(crate) fn twice(recipe: &Recipe) -> ExitCode {
+pub(crate) fn twice(config: &RunConfig) -> ExitCode {
     let fingerprints = [(); 2].map(|()| {
-        let mut world = recipe.world(TraceMode::Fingerprint);
-        let story = attempt(&mut world).story();
-        (story, world.trace().lines_len(), world.trace().fingerprint())
+        let mut world = config.world(TraceMode::Fingerprint);
+        let message = run_to_end(&mut world).describe();
+        (message, world.trace().lines_len(), world.trace().fingerprint())
     });
     let [first, second] = fingerprints;
-    let seed = recipe.seed;
+    let seed = config.seed;
     println!("seed {seed}: {} lines, fingerprint {:016x}, {}", first.1, first.2, first.0);
     if first == second {
         return ExitCode::SUCCESS;
@@ -115,7 +115,7 @@ fn about(profile: &Profile) -> String {
 }
 
 /// The trace lines of the most recent faults, newest first.
-fn struck(world: &World) -> String {
+fn injected(world: &World) -> String {
     let lines = world.trace().lines().iter().rev();
     let faults: Vec<&str> =
         lines.filter(|line| line.contains(" world fault ")).map(String::as_str).take(FAULTS_SHOWN).collect();

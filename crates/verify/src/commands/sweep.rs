@@ -5,11 +5,11 @@ use std::path::Path;
 use std::process::{Command, ExitCode};
 
 use quorate_sim::runner::coverage;
-use quorate_sim::runner::outcome::{Ended, attempt};
+use quorate_sim::runner::outcome::{RunOutcome, run_to_end};
 use quorate_sim::world::Report;
 use quorate_sim::world::trace::TraceMode;
-use quorate_verify::corpus::{self, Page};
-use quorate_verify::run_config::Recipe;
+use quorate_verify::corpus::{self, CorpusEntry};
+use quorate_verify::run_config::RunConfig;
 
 use super::coverage::{Table, print_report};
 use super::parallel::in_order;
@@ -17,18 +17,18 @@ use crate::{Options, stopwatch, today};
 
 /// The subcommand `many`: repeats the saved runs that once failed (the corpus), and then runs new seeds, in parallel.
 pub(crate) fn many(options: &Options) -> ExitCode {
-    // Do not print panics when they occur. `attempt` catches them, and this function then reports the failing run.
+    // Do not print panics when they occur. `run_to_end` catches them, and this function then reports the failing run.
     std::panic::set_hook(Box::new(|_| {}));
     let watch = stopwatch();
-    let pages = match options.corpus.as_deref().map_or(Ok(Vec::new()), corpus::read) {
-        Ok(pages) => pages,
+    let entries = match options.corpus.as_deref().map_or(Ok(Vec::new()), corpus::read) {
+        Ok(entries) => entries,
         Err(what) => {
             println!("the corpus cannot be read: {what}");
             return ExitCode::from(2);
         }
     };
     match &options.corpus {
-        Some(directory) => println!("{} runs of the corpus in {}", pages.len(), directory.display()),
+        Some(directory) => println!("{} runs of the corpus in {}", entries.len(), directory.display()),
         None => println!("no corpus: nothing is read from it and nothing is written into it"),
     }
     println!("first seed {}", options.from);
@@ -36,42 +36,42 @@ pub(crate) fn many(options: &Options) -> ExitCode {
     let place = |number| usize::try_from(number).expect("the corpus fits into memory");
     let failed = in_order(
         options.threads,
-        pages.len() as u64,
+        entries.len() as u64,
         || false,
-        |number| (number, run(&pages[place(number)].recipe)),
-        |(number, ended)| table.take(&ended, |ended| fails_again(&pages[place(number)], ended)),
+        |number| (number, run(&entries[place(number)].config)),
+        |(number, outcome)| table.take(&outcome, |outcome| fails_again(&entries[place(number)], outcome)),
     );
     if let Some(code) = failed {
         return code;
     }
     let is_over = || options.minutes.is_some_and(|minutes| watch() > minutes * 60_000);
     let seeds = options.seeds.unwrap_or(u64::MAX).min(u64::MAX - options.from);
-    let recipe = |number| Recipe { seed: options.from + number, ..options.recipe.clone() };
-    let mut count = pages.len() as u64;
+    let config = |number| RunConfig { seed: options.from + number, ..options.config.clone() };
+    let mut count = entries.len() as u64;
     let failed = in_order(
         options.threads,
         seeds,
         is_over,
-        |number| (number, run(&recipe(number))),
-        |(number, ended)| {
+        |number| (number, run(&config(number))),
+        |(number, outcome)| {
             count += 1;
-            table.take(&ended, |ended| {
-                let recipe = recipe(number);
-                println!("seed {}: {}", recipe.seed, ended.story());
+            table.take(&outcome, |outcome| {
+                let config = config(number);
+                println!("seed {}: {}", config.seed, outcome.describe());
                 println!("after {count} runs and {} ms", watch());
-                keep(options, &recipe, ended);
-                println!("failing seed {}", recipe.seed);
-                ExitCode::from(ended.exit_code())
+                keep(options, &config, outcome);
+                println!("failing seed {}", config.seed);
+                ExitCode::from(outcome.exit_code())
             })
         },
     );
-    let last = options.from + (count - pages.len() as u64).saturating_sub(1);
+    let last = options.from + (count - entries.len() as u64).saturating_sub(1);
     failed.unwrap_or_else(|| conclude(&table, options, count, watch().max(1), last))
 }
 
-/// Executes the simulation that `recipe` describes. May be called on any thread.
-fn run(recipe: &Recipe) -> Ended {
-    attempt(&mut recipe.world(TraceMode::Off))
+/// Executes the simulation that `config` describes. May be called on any thread.
+fn run(config: &RunConfig) -> RunOutcome {
+    run_to_end(&mut config.world(TraceMode::Off))
 }
 
 /// Prints the total statistics after all runs have passed, and returns the exit code.
@@ -84,7 +84,7 @@ fn conclude(table: &Table, options: &Options, count: u64, millis: u64, last: u64
     println!(
         "{count} runs, each of at least {} simulated seconds, with {} operations answered in a second while faults struck",
         sum.shortest_seconds(),
-        sum.answered_per_second(),
+        sum.responses_per_second(),
     );
     tell_speed(sum, "", millis);
     if let Some(millis) = processor_millis() {
@@ -96,7 +96,7 @@ fn conclude(table: &Table, options: &Options, count: u64, millis: u64, last: u64
         coverage::expected().len(),
         never.len()
     );
-    println!("unseed of all runs {:016x}", sum.unseed);
+    println!("unseed of all runs {:016x}", sum.digest);
     if options.strict_hits && !never.is_empty() {
         return ExitCode::from(13);
     }
@@ -126,24 +126,24 @@ fn processor_millis() -> Option<u64> {
 }
 
 /// Reports a failing run of the corpus: its bug has come back, or is not fixed yet.
-fn fails_again(page: &Page, ended: &Ended) -> ExitCode {
-    println!("seed {}: {}", page.recipe.seed, ended.story());
-    println!("this run is kept in {}", page.path.display());
-    match page.lacks() {
+fn fails_again(entry: &CorpusEntry, outcome: &RunOutcome) -> ExitCode {
+    println!("seed {}: {}", entry.config.seed, outcome.describe());
+    println!("this run is kept in {}", entry.path.display());
+    match entry.lacks() {
         Some(_) => println!("its story is not told yet: it has still to be mended"),
-        None => println!("its story, when it was mended: {}", page.story),
+        None => println!("its story, when it was mended: {}", entry.story),
     }
-    say_next(&page.recipe);
-    println!("failing seed {}", page.recipe.seed);
-    ExitCode::from(ended.exit_code())
+    say_next(&entry.config);
+    println!("failing seed {}", entry.config.seed);
+    ExitCode::from(outcome.exit_code())
 }
 
 /// Writes the corpus file of a failing run and prints the next steps. A run that fails on purpose is written only into a directory named by `--corpus`.
-fn keep(options: &Options, recipe: &Recipe, ended: &Ended) {
-    let on_purpose = recipe.drill.is_some();
+fn keep(options: &Options, config: &RunConfig, outcome: &RunOutcome) {
+    let on_purpose = config.self_test.is_some();
     match &options.corpus {
         Some(directory) if options.corpus_named || !on_purpose => {
-            match write_page(directory, recipe, ended) {
+            match write_entry(directory, config, outcome) {
                 Ok(path) => {
                     println!("written to {path}");
                     println!("  from now on it runs first, in `many` and in `cargo test -p quorate-sim`");
@@ -155,21 +155,21 @@ fn keep(options: &Options, recipe: &Recipe, ended: &Ended) {
         Some(_) => println!("not written: it fails on purpose"),
         None => println!("not written: --no-corpus"),
     }
-    say_next(recipe);
+    say_next(config);
 }
 
-fn say_next(recipe: &Recipe) {
+fn say_next(config: &RunConfig) {
     println!("next:");
-    println!("  look at it        {}", recipe.command("replay"));
-    println!("  make it smaller   {}", recipe.command("shrink"));
+    println!("  look at it        {}", config.command("replay"));
+    println!("  make it smaller   {}", config.command("shrink"));
     println!("  then write the smallest scenario as a test or golden script, mend it, and tell the story");
 }
 
-fn write_page(directory: &Path, recipe: &Recipe, ended: &Ended) -> Result<String, String> {
-    let path = directory.join(corpus::file_name(recipe));
+fn write_entry(directory: &Path, config: &RunConfig, outcome: &RunOutcome) -> Result<String, String> {
+    let path = directory.join(corpus::file_name(config));
     let failed = |error| format!("{}: {error}", path.display());
     fs::create_dir_all(directory).map_err(failed)?;
-    fs::write(&path, corpus::new_page(recipe, ended, &commit(), &today())).map_err(failed)?;
+    fs::write(&path, corpus::new_entry(config, outcome, &commit(), &today())).map_err(failed)?;
     Ok(path.display().to_string())
 }
 

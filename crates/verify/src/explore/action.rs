@@ -2,7 +2,7 @@
 //! which limits how often they may happen.
 
 use crate::explore::state::Budgets;
-use crate::explore::topology::Wish;
+use crate::explore::topology::ChangeRequest;
 
 /// One step of the cluster. A node is given by its position, which is its id minus one.
 #[derive(Copy, Clone, PartialEq, Eq, Debug)]
@@ -18,7 +18,7 @@ pub enum Action {
     /// A leader begins a heartbeat round.
     Heartbeat(usize),
     /// A leader finds itself without a quorum.
-    Silence(usize),
+    QuorumTimeout(usize),
     /// A node loses all data that is not durable and starts again.
     Crash(usize),
     /// A node crashes during a snapshot install: the snapshot file has its final name, but the rest of the write is not durable.
@@ -32,7 +32,7 @@ pub enum Action {
     /// A leader is asked to hand over to another node.
     Transfer(usize, usize),
     /// A leader is asked to change the members.
-    Change(usize, Wish),
+    Change(usize, ChangeRequest),
 }
 
 /// Each kind of action may happen only a limited number of times. This function lowers the remaining count in `left` for the kind of `action`.
@@ -41,7 +41,7 @@ pub(super) fn spend(action: Action, left: &mut Budgets) {
     match action {
         Action::Propose(_) => left.proposals -= 1,
         Action::Heartbeat(_) => left.heartbeats -= 1,
-        Action::Silence(_) => left.silences -= 1,
+        Action::QuorumTimeout(_) => left.quorum_timeouts -= 1,
         Action::Crash(_) | Action::CrashInInstall(_) => left.crashes -= 1,
         Action::Snapshot(_) => left.snapshots -= 1,
         Action::Install(..) => left.installs -= 1,

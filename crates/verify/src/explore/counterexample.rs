@@ -9,7 +9,7 @@ use crate::explore::state::State;
 use quorate_sim::check::Violation;
 
 /// Formats each step of `path` with the resulting state of its node, and then the rule that the last step breaks.
-pub fn tell(model: &mut Model, path: &[Action], violation: &Violation) -> Vec<String> {
+pub fn format(model: &mut Model, path: &[Action], violation: &Violation) -> Vec<String> {
     let mut lines = Vec::new();
     let (mut state, mut next) = (model.start(), State::default());
     for (number, action) in path.iter().enumerate() {
@@ -19,7 +19,7 @@ pub fn tell(model: &mut Model, path: &[Action], violation: &Violation) -> Vec<St
             break;
         }
         std::mem::swap(&mut state, &mut next);
-        lines.push(format!("       {}", model.parts().local(state.nodes[node]).line()));
+        lines.push(format!("       {}", model.tables().local(state.nodes[node]).line()));
     }
     lines.push(format!("{violation}"));
     lines
@@ -29,14 +29,14 @@ pub fn tell(model: &mut Model, path: &[Action], violation: &Violation) -> Vec<St
 fn describe(model: &Model, action: Action) -> (String, usize) {
     match action {
         Action::Deliver(message) => {
-            let envelope = model.parts().message(message);
+            let envelope = model.tables().message(message);
             (format!("arrives: {}", message_line(envelope)), place(envelope))
         }
         Action::Persist(node) => (format!("n{}: its oldest write is durable", node + 1), node),
         Action::Campaign(node) => (format!("n{} stands for election", node + 1), node),
         Action::Propose(node) => (format!("n{}: a client proposes", node + 1), node),
         Action::Heartbeat(node) => (format!("n{} begins a heartbeat round", node + 1), node),
-        Action::Silence(node) => (format!("n{} finds itself without a quorum", node + 1), node),
+        Action::QuorumTimeout(node) => (format!("n{} finds itself without a quorum", node + 1), node),
         Action::Crash(node) => (format!("n{} crashes and starts again", node + 1), node),
         Action::CrashInInstall(node) => {
             (format!("n{} crashes in the middle of its install and starts again", node + 1), node)
@@ -44,11 +44,11 @@ fn describe(model: &Model, action: Action) -> (String, usize) {
         Action::Snapshot(node) => (format!("n{} takes a snapshot", node + 1), node),
         Action::Compact(node) => (format!("n{} cuts its log behind its snapshot", node + 1), node),
         Action::Install(node, snapshot) => {
-            let meta = &model.parts().snapshot(snapshot).meta;
+            let meta = &model.tables().snapshot(snapshot).meta;
             (format!("n{} gets a snapshot up to {}, of term {}", node + 1, meta.last, meta.term.0), node)
         }
         Action::Transfer(node, to) => (format!("n{} is asked to hand over to n{}", node + 1, to + 1), node),
-        Action::Change(node, wish) => (format!("n{} is asked for {wish}", node + 1), node),
+        Action::Change(node, request) => (format!("n{} is asked for {request}", node + 1), node),
     }
 }
 

@@ -29,7 +29,7 @@
 use quorate_raft::message::{Envelope, Message};
 use quorate_raft::status::Role;
 
-use crate::explore::summary::Facts;
+use crate::explore::summary::NodeSummary;
 
 /// The sender, receiver, term and kind of a message: enough to decide whether it can still have an effect.
 #[derive(Copy, Clone, PartialEq, Eq, Debug)]
@@ -43,8 +43,8 @@ pub(super) struct Address {
 }
 
 /// Whether a node may still win the election of `term`: it is a candidate in that term, or may become one later.
-pub(super) fn may_win(facts: &Facts, crashes: bool, term: u8) -> bool {
-    facts.lowest(crashes).0 < term || (facts.term == term && facts.role == Role::Candidate)
+pub(super) fn may_win(summary: &NodeSummary, crashes: bool, term: u8) -> bool {
+    summary.lowest(crashes).0 < term || (summary.term == term && summary.role == Role::Candidate)
 }
 
 #[derive(Copy, Clone, PartialEq, Eq, Debug)]
@@ -52,8 +52,8 @@ enum Kind {
     VoteRequest,
     Request,
     VoteResponse,
-    Answer,
-    Word,
+    Response,
+    TimeoutNow,
     /// Pre-vote, repair and donation messages. The model checker assumes that these messages can always have an effect.
     Other,
 }
@@ -74,45 +74,45 @@ impl Address {
                 Message::VoteResponse { .. } => Kind::VoteResponse,
                 Message::AppendResponse { .. }
                 | Message::AppendRejected { .. }
-                | Message::HeartbeatResponse { .. } => Kind::Answer,
+                | Message::HeartbeatResponse { .. } => Kind::Response,
                 Message::PreVoteRequest { .. }
                 | Message::PreVoteResponse { .. }
                 | Message::RepairRequest { .. }
                 | Message::RepairResponse { .. }
                 | Message::VoteCatchUp { .. } => Kind::Other,
-                Message::TimeoutNow { .. } => Kind::Word,
+                Message::TimeoutNow { .. } => Kind::TimeoutNow,
             },
         }
     }
 
     /// Whether the message can never have an effect again. `from` and `to` describe its sender and receiver. `crashes` is true if
     /// a crash may still happen. `terms` is the highest term that the search allows.
-    pub(super) fn is_dead(&self, from: &Facts, to: &Facts, crashes: bool, terms: u8) -> bool {
+    pub(super) fn is_dead(&self, from: &NodeSummary, to: &NodeSummary, crashes: bool, terms: u8) -> bool {
         let (lowest, vote) = to.lowest(crashes);
         match self.kind {
-            Kind::VoteResponse | Kind::Answer => {
-                let stands = to.term == self.term
+            Kind::VoteResponse | Kind::Response => {
+                let is_candidate = to.term == self.term
                     && match to.role {
                         Role::Candidate => true,
-                        Role::Leader => self.kind == Kind::Answer,
+                        Role::Leader => self.kind == Kind::Response,
                         Role::Follower | Role::PreCandidate => false,
                     };
-                lowest > self.term || (lowest == self.term && !stands)
+                lowest > self.term || (lowest == self.term && !is_candidate)
             }
             Kind::VoteRequest | Kind::Request => {
-                let deaf = from.lowest(crashes).0 == terms
+                let ignores_response = from.lowest(crashes).0 == terms
                     && match from.role {
                         Role::Follower => true,
                         Role::Leader => self.kind == Kind::VoteRequest,
                         Role::PreCandidate | Role::Candidate => false,
                     };
-                let asker = u8::try_from(self.from + 1).expect("ids are small here");
+                let candidate = u8::try_from(self.from + 1).expect("ids are small here");
                 let refused = self.kind == Kind::VoteRequest
                     && lowest == self.term
-                    && vote.is_some_and(|vote| vote != asker);
-                deaf && (lowest > self.term || refused)
+                    && vote.is_some_and(|vote| vote != candidate);
+                ignores_response && (lowest > self.term || refused)
             }
-            Kind::Word => lowest > self.term || lowest == terms,
+            Kind::TimeoutNow => lowest > self.term || lowest == terms,
             Kind::Other => false,
         }
     }

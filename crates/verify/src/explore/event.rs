@@ -4,7 +4,7 @@ use quorate_raft::message::Envelope;
 use quorate_raft::types::NodeId;
 
 use crate::explore::snapshot::Snapshot;
-use crate::explore::topology::Wish;
+use crate::explore::topology::ChangeRequest;
 
 /// An event that the explorer applies to one node.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -20,7 +20,7 @@ pub enum Event {
     /// A leader's heartbeat timer fires.
     Heartbeat,
     /// A leader has heard no other node for an election timeout.
-    Silence,
+    QuorumTimeout,
     /// The node loses all data that is not durable, and restarts.
     Crash,
     /// A node crashes during a snapshot install: the snapshot file has its final name, but the rest of the write is not durable.
@@ -34,5 +34,5 @@ pub enum Event {
     /// A leader is asked to hand over to this node.
     Transfer(NodeId),
     /// A leader is asked to change the members.
-    Change(Wish),
+    Change(ChangeRequest),
 }

@@ -8,14 +8,14 @@ use crate::explore::fingerprint::fingerprint;
 pub struct Interner<T> {
     numbers: BTreeMap<Box<[u8]>, u32>,
     items: Vec<T>,
-    prints: Vec<u64>,
+    fingerprints: Vec<u64>,
     key_bytes: usize,
 }
 
 impl<T> Interner<T> {
     /// An empty interner.
     pub fn new() -> Interner<T> {
-        Interner { numbers: BTreeMap::new(), items: Vec::new(), prints: Vec::new(), key_bytes: 0 }
+        Interner { numbers: BTreeMap::new(), items: Vec::new(), fingerprints: Vec::new(), key_bytes: 0 }
     }
 
     /// Returns the id of the interned value that has this key. If the key is new, interns the result of `make` under the next free id.
@@ -27,7 +27,7 @@ impl<T> Interner<T> {
             u32::try_from(self.items.len()).expect("four thousand million parts do not fit in memory");
         self.numbers.insert(key.into(), number);
         self.items.push(make());
-        self.prints.push(fingerprint(key));
+        self.fingerprints.push(fingerprint(key));
         self.key_bytes += key.len();
         assert!(self.numbers.len() == self.items.len(), "each number has one thing");
         number
@@ -39,8 +39,8 @@ impl<T> Interner<T> {
     }
 
     /// The fingerprint of the interned value with this number.
-    pub fn print(&self, number: u32) -> u64 {
-        self.prints[number as usize]
+    pub fn fingerprint(&self, number: u32) -> u64 {
+        self.fingerprints[number as usize]
     }
 
     /// The number of interned values.

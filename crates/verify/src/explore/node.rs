@@ -20,18 +20,18 @@ use crate::explore::disk::{Disk, Pending, sort};
 use crate::explore::event::Event;
 use crate::explore::members;
 use crate::explore::snapshot::Snapshot;
-use crate::explore::topology::World;
+use crate::explore::topology::Topology;
 
 /// The state of one node in the explorer. Its hash covers only data that can affect the node's behaviour.
 #[derive(Clone, Hash)]
-pub struct Local {
+pub struct ModelNode {
     raft: Raft,
     /// The compacted entries. The node no longer has them; they are kept only for the checks.
-    behind: Vec<Entry>,
+    compacted: Vec<Entry>,
     disk: Disk,
     /// The writes that are not durable yet, oldest first. An empty write is merged into the write before it.
     pending: Vec<Pending>,
-    world: World,
+    topology: Topology,
 }
 
 /// The effects of an event that are visible outside the node.
@@ -45,28 +45,28 @@ pub struct Output {
     pub decided: Option<Arc<Membership>>,
 }
 
-impl Local {
+impl ModelNode {
     /// A node that has never run: an initial voter, or a node that waits to be added.
-    pub fn new(node: NodeId, world: World) -> Local {
-        let bootstrap = Entry::bootstrap(Membership::from_voters(world.voters()));
-        let is_voter = world.voters().any(|voter| voter == node);
+    pub fn new(node: NodeId, topology: Topology) -> ModelNode {
+        let bootstrap = Entry::bootstrap(Membership::from_voters(topology.voters()));
+        let is_voter = topology.voters().any(|voter| voter == node);
         let disk = Disk { entries: is_voter.then_some(bootstrap).into_iter().collect(), ..Disk::default() };
-        let raft = Raft::new(config(node, world), disk.stored());
-        Local { raft, behind: Vec::new(), disk, pending: Vec::new(), world }
+        let raft = Raft::new(config(node, topology), disk.stored());
+        ModelNode { raft, compacted: Vec::new(), disk, pending: Vec::new(), topology }
     }
 
     /// Applies `event` to a copy of this node. Returns the changed copy and its output, such as the messages that it sent.
     ///
     /// # Errors
     /// The panic message, when an assertion of the Raft core fails.
-    pub fn after(&self, event: &Event) -> Result<(Local, Output), String> {
-        let happen = || {
+    pub fn after(&self, event: &Event) -> Result<(ModelNode, Output), String> {
+        let handle = || {
             let mut local = self.clone();
             let mut output = Output::default();
-            local.happen(event, &mut output);
+            local.handle(event, &mut output);
             (local, output)
         };
-        catch_unwind(AssertUnwindSafe(happen)).map_err(|panic| match panic.downcast::<String>() {
+        catch_unwind(AssertUnwindSafe(handle)).map_err(|panic| match panic.downcast::<String>() {
             Ok(text) => *text,
             Err(panic) => panic
                 .downcast::<&str>()
@@ -74,7 +74,7 @@ impl Local {
         })
     }
 
-    fn happen(&mut self, event: &Event, output: &mut Output) {
+    fn handle(&mut self, event: &Event, output: &mut Output) {
         let input = match event {
             Event::Deliver(envelope) => Input::Received(envelope.clone()),
             Event::Persist => self.persist(output),
@@ -85,7 +85,7 @@ impl Local {
                 timestamp_ms: 0,
             },
             Event::Heartbeat => Input::Tick { elapsed: HEARTBEAT_TICKS, wall_ms: 0 },
-            Event::Silence => Input::Tick { elapsed: ELECTION_TICKS, wall_ms: 0 },
+            Event::QuorumTimeout => Input::Tick { elapsed: ELECTION_TICKS, wall_ms: 0 },
             Event::Crash | Event::CrashInInstall => {
                 self.crash(*event == Event::CrashInInstall);
                 // Run a turn after the restart: if an installed snapshot has raised the node's term, the node must persist the new term.
@@ -101,8 +101,8 @@ impl Local {
                 return self.turn(Some(input), Some(snapshot), output);
             }
             Event::Transfer(to) => Input::Transfer { ticket: TICKET, to: Some(*to) },
-            Event::Change(wish) => {
-                Input::Change { ticket: TICKET, change: wish.change(&self.raft.membership()) }
+            Event::Change(request) => {
+                Input::Change { ticket: TICKET, change: request.change(&self.raft.membership()) }
             }
         };
         self.turn(Some(input), None, output);
@@ -122,8 +122,8 @@ impl Local {
         if let Some(snapshot) = install.filter(|_| in_install) {
             self.disk.finish_install(snapshot);
         }
-        self.behind.clone_from(&self.disk.compacted);
-        self.raft = Raft::new(config(self.raft.node(), self.world), self.disk.stored());
+        self.compacted.clone_from(&self.disk.compacted);
+        self.raft = Raft::new(config(self.raft.node(), self.topology), self.disk.stored());
     }
 
     /// Applies all committed, persisted entries, and stores a durable snapshot of them.
@@ -150,7 +150,7 @@ impl Local {
         invariants::check_step(&before, &self.raft);
         if self.raft.base() != before.base() {
             let snapshot = received.or(self.disk.snapshot.as_ref());
-            self.behind.clone_from(&snapshot.expect("a log is cut behind a snapshot").covered);
+            self.compacted.clone_from(&snapshot.expect("a log is cut behind a snapshot").covered);
         }
         let leads = self.raft.role() == Role::Leader;
         let (commit, term) = (self.raft.commit_index(), self.raft.term());
@@ -192,7 +192,7 @@ impl Local {
         }
         if let Some(Pending { messages, .. }) = self.pending.last_mut() {
             sort(messages);
-            if self.world.messages_stay {
+            if self.topology.duplicates {
                 messages.dedup();
             }
         }
@@ -219,7 +219,7 @@ impl Local {
     }
 
     /// The number of the node's writes that are not durable yet.
-    pub fn writes_under_way(&self) -> usize {
+    pub fn pending_writes(&self) -> usize {
         self.pending.len()
     }
 
@@ -258,7 +258,7 @@ impl Local {
         let from = self.raft.base().index.next();
         let entries = self.raft.entries(from, self.raft.last().index, usize::MAX);
         let entries = entries.expect("all entries that are not compacted are in the window");
-        self.behind.iter().cloned().chain(entries).collect()
+        self.compacted.iter().cloned().chain(entries).collect()
     }
 
     /// All entries on the node's disk from index 1, including the compacted entries.
@@ -271,8 +271,8 @@ impl Local {
         let ids = |entries: &[Entry], base: EntryId| {
             let held = entries.iter().filter(|entry| entry.id.index > base.index);
             let ids: Vec<String> = held.map(|entry| entry.id.to_string()).collect();
-            let behind = if base == EntryId::ZERO { String::new() } else { format!("..{base}] ") };
-            format!("{behind}{}", ids.join(" "))
+            let compacted = if base == EntryId::ZERO { String::new() } else { format!("..{base}] ") };
+            format!("{compacted}{}", ids.join(" "))
         };
         let vote = self.raft.status().vote.map_or_else(|| "nobody".into(), |vote| vote.to_string());
         let disk_base = self.disk.compacted.last().map_or(EntryId::ZERO, |entry| entry.id);
@@ -288,17 +288,17 @@ impl Local {
 }
 
 /// The Raft settings of a node. The election timeout is very long, so that the ticks which trigger heartbeats never trigger it too.
-fn config(node: NodeId, world: World) -> Config {
-    let sound = Config::new(node);
+fn config(node: NodeId, topology: Topology) -> Config {
+    let defaults = Config::new(node);
     Config {
         seed: NO_JITTER_SEED,
         election_timeout_ticks: ELECTION_TICKS,
         heartbeat_ticks: HEARTBEAT_TICKS,
         // Nodes report no feature level: Raft does not depend on it, and recording the reports would multiply the states to explore.
         features: Level::default(),
-        max_append_bytes: if world.one_entry { 1 } else { sound.max_append_bytes },
-        vote_catch_up: world.donation,
-        ..sound
+        max_append_bytes: if topology.one_entry { 1 } else { defaults.max_append_bytes },
+        vote_catch_up: topology.donation,
+        ..defaults
     }
 }
 

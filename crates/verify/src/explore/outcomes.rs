@@ -6,8 +6,8 @@ use quorate_raft::types::NodeId;
 use crate::explore::action::Action;
 use crate::explore::event::Event;
 use crate::explore::state::State;
-use crate::explore::tables::Parts;
-use crate::explore::topology::Wish;
+use crate::explore::tables::Tables;
+use crate::explore::topology::ChangeRequest;
 use quorate_sim::check::Violation;
 
 /// The cached results of all pairs of node state and event that were tried so far.
@@ -33,22 +33,22 @@ impl Outcomes {
     ///
     /// # Errors
     /// When the event makes the node violate one of its own invariants.
-    pub(super) fn of(&mut self, parts: &mut Parts, from: u32, code: u32) -> Result<&Outcome, Violation> {
+    pub(super) fn of(&mut self, tables: &mut Tables, from: u32, code: u32) -> Result<&Outcome, Violation> {
         if self.tried.len() <= from as usize {
             self.tried.resize(from as usize + 1, Vec::new());
         }
         if let Some((_, place)) = self.tried[from as usize].iter().find(|(tried, _)| *tried == code) {
             return Ok(&self.outcomes[*place as usize]);
         }
-        let (local, output) = parts
+        let (local, output) = tables
             .local(from)
-            .after(&event(parts, code))
+            .after(&event(tables, code))
             .map_err(|panic| Violation::safety("a node's own invariants", panic))?;
         let outcome = Outcome {
-            to: parts.local_number(&local),
-            sent: output.sent.iter().map(|envelope| parts.message_number(envelope)).collect(),
+            to: tables.local_number(&local),
+            sent: output.sent.iter().map(|envelope| tables.message_number(envelope)).collect(),
             elected: output.elected,
-            decided: output.decided.as_ref().map(|members| parts.membership_number(members)),
+            decided: output.decided.as_ref().map(|members| tables.membership_number(members)),
         };
         let place = u32::try_from(self.outcomes.len()).expect("the number of outcomes fits 32 bits");
         self.tried[from as usize].push((code, place));
@@ -63,41 +63,41 @@ impl Outcomes {
 }
 
 /// Converts an action of the model checker into an event for one node. Returns that node's index in `state.nodes`, and the event encoded as a number.
-pub(super) fn code(parts: &Parts, state: &State, action: Action) -> (usize, u32) {
+pub(super) fn code(tables: &Tables, state: &State, action: Action) -> (usize, u32) {
     match action {
-        Action::Deliver(message) => (parts.address(message).to, DELIVER | u32::from(message)),
+        Action::Deliver(message) => (tables.address(message).to, DELIVER | u32::from(message)),
         Action::Persist(node) => (node, PERSIST),
         Action::Campaign(node) => (node, CAMPAIGN),
         Action::Propose(node) => (node, PROPOSE | u32::from(state.left.proposals)),
         Action::Heartbeat(node) => (node, HEARTBEAT),
-        Action::Silence(node) => (node, SILENCE),
+        Action::QuorumTimeout(node) => (node, QUORUM_TIMEOUT),
         Action::Crash(node) => (node, CRASH),
         Action::CrashInInstall(node) => (node, CRASH_IN_INSTALL),
         Action::Snapshot(node) => (node, SNAPSHOT),
         Action::Compact(node) => (node, COMPACT),
         Action::Install(node, snapshot) => (node, INSTALL | u32::from(snapshot)),
         Action::Transfer(node, to) => (node, TRANSFER | u32::try_from(to + 1).expect("there are few nodes")),
-        Action::Change(node, wish) => (node, CHANGE | wish.code()),
+        Action::Change(node, request) => (node, CHANGE | request.code()),
     }
 }
 
 /// Decodes the numeric code of an event.
-pub(super) fn event(parts: &Parts, code: u32) -> Event {
+pub(super) fn event(tables: &Tables, code: u32) -> Event {
     let argument = code & ARGUMENT;
     match code & !ARGUMENT {
-        DELIVER => Event::Deliver(parts.message(narrow(argument)).clone()),
+        DELIVER => Event::Deliver(tables.message(narrow(argument)).clone()),
         PERSIST => Event::Persist,
         CAMPAIGN => Event::Campaign,
         PROPOSE => Event::Propose(u8::try_from(argument).expect("a budget is a byte")),
         HEARTBEAT => Event::Heartbeat,
-        SILENCE => Event::Silence,
+        QUORUM_TIMEOUT => Event::QuorumTimeout,
         CRASH => Event::Crash,
         CRASH_IN_INSTALL => Event::CrashInInstall,
         SNAPSHOT => Event::Snapshot,
         COMPACT => Event::Compact,
-        INSTALL => Event::Install(parts.snapshot(narrow(argument)).clone()),
+        INSTALL => Event::Install(tables.snapshot(narrow(argument)).clone()),
         TRANSFER => Event::Transfer(NodeId::new(u64::from(argument))),
-        CHANGE => Event::Change(Wish::of_code(argument)),
+        CHANGE => Event::Change(ChangeRequest::of_code(argument)),
         _ => unreachable!("no other codes are made"),
     }
 }
@@ -112,7 +112,7 @@ const PERSIST: u32 = 1 << 16;
 const CAMPAIGN: u32 = 2 << 16;
 const PROPOSE: u32 = 3 << 16;
 const HEARTBEAT: u32 = 4 << 16;
-const SILENCE: u32 = 5 << 16;
+const QUORUM_TIMEOUT: u32 = 5 << 16;
 const CRASH: u32 = 6 << 16;
 const CRASH_IN_INSTALL: u32 = 7 << 16;
 const SNAPSHOT: u32 = 8 << 16;

@@ -21,7 +21,7 @@ pub struct Limits {
 
 /// How a search ended.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub enum Ended {
+pub enum SearchOutcome {
     /// Every state was seen and all rules held in each.
     Complete,
     /// The search stopped early at a resource limit. The string names the limit, such as "memory". No visited state broke a safety rule.
@@ -32,9 +32,9 @@ pub enum Ended {
 
 /// The result of the model checker's search over cluster states.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub struct Found {
+pub struct SearchResult {
     /// How the search ended.
-    pub ended: Ended,
+    pub outcome: SearchOutcome,
     /// The number of distinct states.
     pub states: u64,
     /// The number of state transitions that the model checker explored.
@@ -44,7 +44,7 @@ pub struct Found {
     /// The number of states in the largest level of the search.
     pub widest: u64,
     /// The numbers of distinct node states and of distinct messages.
-    pub parts: (usize, usize),
+    pub tables: (usize, usize),
     /// The estimated peak memory of the search, in bytes.
     pub bytes: usize,
 }
@@ -65,7 +65,7 @@ pub struct Search {
     expanded: u64,
     bytes: usize,
     /// Called after each level with the depth of the search and the number of states.
-    told: Option<Box<dyn FnMut(u64, u64)>>,
+    on_level: Option<Box<dyn FnMut(u64, u64)>>,
 }
 
 /// The data from which the path to each state is reconstructed.
@@ -92,13 +92,13 @@ impl Search {
             widest: 0,
             expanded: 0,
             bytes: 0,
-            told: None,
+            on_level: None,
         }
     }
 
     /// Sets a callback that gets the depth and the number of visited states after each level.
-    pub fn tell_levels(&mut self, told: Box<dyn FnMut(u64, u64)>) {
-        self.told = Some(told);
+    pub fn on_level(&mut self, on_level: Box<dyn FnMut(u64, u64)>) {
+        self.on_level = Some(on_level);
     }
 
     fn nothing_seen(limits: Limits) -> Fingerprints {
@@ -106,38 +106,38 @@ impl Search {
     }
 
     /// Visits every state, unless a rule is broken or a limit is reached first.
-    pub fn run(&mut self) -> Found {
+    pub fn run(&mut self) -> SearchResult {
         self.run_with(&mut |_, _| {})
     }
 
-    /// Like `run`, and calls `look` with every state that the search expands.
-    pub fn run_with(&mut self, look: &mut dyn FnMut(&Model, &State)) -> Found {
-        let ended = match self.levels(look) {
-            Ended::Broken(violation, _) => self.broken(&violation),
-            ended @ (Ended::Complete | Ended::Limit(_)) => ended,
+    /// Like `run`, and calls `visit` with every state that the search expands.
+    pub fn run_with(&mut self, visit: &mut dyn FnMut(&Model, &State)) -> SearchResult {
+        let outcome = match self.levels(visit) {
+            SearchOutcome::Broken(violation, _) => self.broken(&violation),
+            outcome @ (SearchOutcome::Complete | SearchOutcome::Limit(_)) => outcome,
         };
         self.count_bytes(0);
-        Found {
-            ended,
+        SearchResult {
+            outcome,
             states: self.seen.len() as u64,
             actions: self.actions,
             depth: self.depth,
             widest: self.widest,
-            parts: self.model.parts().counts(),
+            tables: self.model.tables().counts(),
             bytes: self.bytes,
         }
     }
 
     /// Repeats the search up to the same violation, this time recording the path to it.
-    fn broken(&mut self, violation: &Violation) -> Ended {
+    fn broken(&mut self, violation: &Violation) -> SearchOutcome {
         self.seen = Search::nothing_seen(self.limits);
         self.origins = Some(Origins::default());
         self.found = Frontier::default();
         (self.actions, self.depth, self.widest, self.expanded) = (0, 0, 0, 0);
-        let ended = self.levels(&mut |_, _| {});
-        let same = matches!(&ended, Ended::Broken(again, _) if again == violation);
+        let outcome = self.levels(&mut |_, _| {});
+        let same = matches!(&outcome, SearchOutcome::Broken(again, _) if again == violation);
         assert!(same, "a search is the same each time");
-        ended
+        outcome
     }
 
     /// The model of the cluster. A `State` or `Action` stores node states and messages only as numeric ids; the model maps these ids to the values.
@@ -145,7 +145,7 @@ impl Search {
         &mut self.model
     }
 
-    fn levels(&mut self, look: &mut dyn FnMut(&Model, &State)) -> Ended {
+    fn levels(&mut self, visit: &mut dyn FnMut(&Model, &State)) -> SearchOutcome {
         let mut state = self.model.start();
         let new = self.note(&state);
         assert!(new == Insert::New, "nothing was seen before the start");
@@ -157,26 +157,26 @@ impl Search {
                 while at < chunk.len() {
                     at += state.decode(&chunk[at..]);
                     self.model.sum(&mut state);
-                    look(&self.model, &state);
-                    if let Err(ended) = self.expand(&state) {
-                        return ended;
+                    visit(&self.model, &state);
+                    if let Err(outcome) = self.expand(&state) {
+                        return outcome;
                     }
                 }
                 self.count_bytes(level.bytes());
                 if self.bytes > self.limits.max_bytes {
-                    return Ended::Limit("memory");
+                    return SearchOutcome::Limit("memory");
                 }
             }
             self.depth += u64::from(!self.found.is_empty());
-            if let Some(told) = &mut self.told {
-                told(self.depth, self.seen.len() as u64);
+            if let Some(on_level) = &mut self.on_level {
+                on_level(self.depth, self.seen.len() as u64);
             }
         }
-        Ended::Complete
+        SearchOutcome::Complete
     }
 
     /// Tries every action that is possible in the cluster state `state`, and queues the resulting states that are new.
-    fn expand(&mut self, state: &State) -> Result<(), Ended> {
+    fn expand(&mut self, state: &State) -> Result<(), SearchOutcome> {
         let mut actions = Vec::new();
         self.model.actions(state, &mut actions);
         let mut next = State::default();
@@ -188,13 +188,13 @@ impl Search {
                 Err(violation) => {
                     let path = self.path();
                     let path = path.into_iter().chain([action]).collect();
-                    return Err(Ended::Broken(violation, path));
+                    return Err(SearchOutcome::Broken(violation, path));
                 }
             }
             self.actions += 1;
-            let Ok(origin) = u8::try_from(place) else { return Err(Ended::Limit("actions in a state")) };
+            let Ok(origin) = u8::try_from(place) else { return Err(SearchOutcome::Limit("actions in a state")) };
             if next.messages.len() > MAX_MESSAGES {
-                return Err(Ended::Limit("messages in flight"));
+                return Err(SearchOutcome::Limit("messages in flight"));
             }
             match self.note(&next) {
                 Insert::Known => {}
@@ -204,7 +204,7 @@ impl Search {
                         origins.actions.push(origin);
                     }
                 }
-                Insert::Full => return Err(Ended::Limit("memory")),
+                Insert::Full => return Err(SearchOutcome::Limit("memory")),
             }
         }
         self.expanded += 1;
@@ -212,9 +212,9 @@ impl Search {
             origins.children.push(new);
         }
         if self.seen.len() as u64 >= self.limits.max_states {
-            return Err(Ended::Limit("states"));
+            return Err(SearchOutcome::Limit("states"));
         }
-        if self.model.parts().is_full() { Err(Ended::Limit("distinct messages and logs")) } else { Ok(()) }
+        if self.model.tables().is_full() { Err(SearchOutcome::Limit("distinct messages and logs")) } else { Ok(()) }
     }
 
     /// Queues `state` for the next level of the breadth-first search, unless the search has already seen this state.

@@ -5,12 +5,12 @@ use quorate_raft::status::Role;
 
 use crate::explore::action::Action;
 use crate::explore::model::{Bounds, Model, Start};
-use crate::explore::node::Local;
+use crate::explore::node::ModelNode;
 use crate::explore::state::{Budgets, State};
 
 /// One step of the scripted scenario that leads to the initial state. Nodes are given by their ids.
 #[derive(Copy, Clone)]
-enum Scene {
+enum Step {
     Campaign(usize),
     /// All pending writes of the node become durable.
     Persist(usize),
@@ -19,8 +19,8 @@ enum Scene {
     Arrive(usize, usize),
 }
 
-const FIGURE_8: &[Scene] = &{
-    use Scene::{Arrive, Campaign, Crash, Persist};
+const FIGURE_8: &[Step] = &{
+    use Step::{Arrive, Campaign, Crash, Persist};
     [
         // n1 wins term 1, and its first entry comes to n2.
         Campaign(1),
@@ -64,19 +64,19 @@ const FIGURE_8: &[Scene] = &{
 impl Model {
     /// The state in which the cluster starts.
     pub fn start(&mut self) -> State {
-        let Bounds { world, start, terms, budgets, .. } = self.bounds;
-        let nodes = world.ids().map(|id| self.parts.local_number(&Local::new(id, world))).collect();
+        let Bounds { topology, start, terms, budgets, .. } = self.bounds;
+        let nodes = topology.ids().map(|id| self.tables.local_number(&ModelNode::new(id, topology))).collect();
         let mut state = State {
             messages: Vec::new(),
             snapshots: Vec::new(),
             // All nodes begin with the same first entry, and nothing is committed.
-            committed: self.parts.list_number(&[]),
+            committed: self.tables.list_number(&[]),
             leaders: vec![0; usize::from(terms)],
             left: budgets,
             nodes,
             sum: 0,
         };
-        lead(self, &mut state, start);
+        reach(self, &mut state, start);
         self.sum(&mut state);
         state
     }
@@ -86,16 +86,16 @@ impl Model {
 ///
 /// # Panics
 /// If the scripted scenario breaks a rule, or one of its steps does nothing. Then the scenario must be updated.
-fn lead(model: &mut Model, state: &mut State, start: Start) {
+fn reach(model: &mut Model, state: &mut State, start: Start) {
     let left = state.left;
     match start {
         Start::Empty => return,
-        Start::Led => {
-            play(model, state, Action::Campaign(0));
+        Start::Elected => {
+            apply(model, state, Action::Campaign(0));
             settle(model, state);
-            play(model, state, Action::Heartbeat(0));
+            apply(model, state, Action::Heartbeat(0));
             settle(model, state);
-            let leads = model.parts().facts(state.nodes[0]).role == Role::Leader;
+            let leads = model.tables().summary(state.nodes[0]).role == Role::Leader;
             assert!(leads, "n1 leads term 1 at the end of the story");
         }
         Start::Figure8 => {
@@ -103,7 +103,7 @@ fn lead(model: &mut Model, state: &mut State, start: Start) {
                 state.nodes.len() == 5 && state.leaders.len() >= 3,
                 "five nodes and three terms are told of"
             );
-            FIGURE_8.iter().for_each(|scene| stage(model, state, *scene));
+            FIGURE_8.iter().for_each(|step| run_step(model, state, *step));
             assert!(state.leaders[2] == 1, "n1 leads term 3 at the end of the story");
         }
     }
@@ -112,30 +112,30 @@ fn lead(model: &mut Model, state: &mut State, start: Start) {
     model.sum(state);
 }
 
-fn stage(model: &mut Model, state: &mut State, scene: Scene) {
-    let actions = match scene {
-        Scene::Campaign(id) => vec![Action::Campaign(id - 1)],
-        Scene::Persist(id) => {
-            vec![Action::Persist(id - 1); model.parts().local(state.nodes[id - 1]).writes_under_way()]
+fn run_step(model: &mut Model, state: &mut State, step: Step) {
+    let actions = match step {
+        Step::Campaign(id) => vec![Action::Campaign(id - 1)],
+        Step::Persist(id) => {
+            vec![Action::Persist(id - 1); model.tables().local(state.nodes[id - 1]).pending_writes()]
         }
-        Scene::Crash(id) => vec![Action::Crash(id - 1)],
-        Scene::Arrive(from, to) => {
-            model.parts().on_the_way(state, from - 1, to - 1).into_iter().map(Action::Deliver).collect()
+        Step::Crash(id) => vec![Action::Crash(id - 1)],
+        Step::Arrive(from, to) => {
+            model.tables().in_flight(state, from - 1, to - 1).into_iter().map(Action::Deliver).collect()
         }
     };
     assert!(!actions.is_empty(), "every scene of the story does something");
-    actions.into_iter().for_each(|action| play(model, state, action));
+    actions.into_iter().for_each(|action| apply(model, state, action));
 }
 
 /// All writes become durable and all messages arrive, until nothing is under way.
 fn settle(model: &mut Model, state: &mut State) {
     loop {
-        let writes = |local: &u32| model.parts().local(*local).writes_under_way() > 0;
+        let writes = |local: &u32| model.tables().local(*local).pending_writes() > 0;
         if let Some(node) = state.nodes.iter().position(writes) {
-            play(model, state, Action::Persist(node));
+            apply(model, state, Action::Persist(node));
         } else if let Some(message) = state.messages.first().copied() {
-            play(model, state, Action::Deliver(message));
-            // With `messages_stay`, a delivered message is still in flight. Remove it, so that the loop ends.
+            apply(model, state, Action::Deliver(message));
+            // With `duplicates`, a delivered message is still in flight. Remove it, so that the loop ends.
             if state.messages.contains(&message) {
                 state.remove(message);
                 model.sum(state);
@@ -146,7 +146,7 @@ fn settle(model: &mut Model, state: &mut State) {
     }
 }
 
-fn play(model: &mut Model, state: &mut State, action: Action) {
+fn apply(model: &mut Model, state: &mut State, action: Action) {
     state.left = Budgets { crashes: 1, heartbeats: 1, campaigns: None, ..state.left };
     model.sum(state);
     let mut next = State::default();

@@ -10,7 +10,7 @@ pub struct Budgets {
     /// How many heartbeat rounds leaders may still begin.
     pub heartbeats: u8,
     /// How many more times a leader may reach its election timeout without hearing from a quorum.
-    pub silences: u8,
+    pub quorum_timeouts: u8,
     /// How many more elections the nodes may start in total. With `None`, only the highest term of the search limits the elections.
     pub campaigns: Option<u8>,
     /// How many snapshots nodes may still take. Each snapshot allows one compaction, at any later time.
@@ -29,10 +29,10 @@ impl Budgets {
     /// # Panics
     /// If a count does not fit in four bits. Counts up to [`MAX_BUDGET`] always fit.
     pub fn packed(self) -> u64 {
-        let Budgets { proposals, crashes, heartbeats, silences, campaigns, .. } = self;
+        let Budgets { proposals, crashes, heartbeats, quorum_timeouts, campaigns, .. } = self;
         let Budgets { snapshots, installs, transfers, changes, .. } = self;
         let campaigns = campaigns.map_or(0, |campaigns| campaigns + 1);
-        let common = [proposals, crashes, campaigns, heartbeats, silences];
+        let common = [proposals, crashes, campaigns, heartbeats, quorum_timeouts];
         let rest = [snapshots, installs, transfers, changes];
         common.iter().chain(&rest).rev().fold(0, |packed, budget| {
             assert!(*budget < 16, "a budget is at most {MAX_BUDGET}");
@@ -47,7 +47,7 @@ impl Budgets {
             crashes: budget(1),
             campaigns: budget(2).checked_sub(1),
             heartbeats: budget(3),
-            silences: budget(4),
+            quorum_timeouts: budget(4),
             snapshots: budget(5),
             installs: budget(6),
             transfers: budget(7),
@@ -62,7 +62,7 @@ impl Budgets {
 pub struct State {
     /// The state of each node, in order of their ids.
     pub nodes: Vec<u32>,
-    /// The sorted ids of the messages in flight. An id may occur several times, unless `messages_stay` is set.
+    /// The sorted ids of the messages in flight. An id may occur several times, unless `duplicates` is set.
     pub messages: Vec<u16>,
     /// The sorted ids of the snapshots taken so far. Any node may receive any of them at any time.
     pub snapshots: Vec<u16>,

@@ -4,12 +4,12 @@ use quorate_raft::status::Role;
 
 /// A summary of one node's state (term, role, log and more). The model checker uses it to check the safety rules.
 #[derive(Copy, Clone, PartialEq, Eq, Debug)]
-pub struct Facts {
-    /// The id of the node's in-memory log. `Parts::list` returns the list of entries for this id.
+pub struct NodeSummary {
+    /// The id of the node's in-memory log. `Tables::list` returns the list of entries for this id.
     pub log: u16,
-    /// The node's log on disk, stored as an interned id. `Parts::list` maps the id to the entries.
+    /// The node's log on disk, stored as an interned id. `Tables::list` maps the id to the entries.
     pub disk: u16,
-    /// The entries that the node knows to be committed, stored as one interned id. `Parts::list` maps the id to the entries.
+    /// The entries that the node knows to be committed, stored as one interned id. `Tables::list` maps the id to the entries.
     pub committed: u16,
     /// The node's current term.
     pub term: u8,
@@ -19,15 +19,15 @@ pub struct Facts {
     pub(super) disk_vote: (u8, Option<u8>),
     /// The node's Raft role.
     pub role: Role,
-    /// The newest membership in the node's log, stored as an interned id. `Parts::members` maps the id to the membership.
+    /// The newest membership in the node's log, stored as an interned id. `Tables::members` maps the id to the membership.
     pub members: u16,
     /// The steps that the node may take next.
-    pub(super) may: May,
+    pub(super) enabled: Enabled,
 }
 
 /// The steps that a node may take next by itself.
 #[derive(Copy, Clone, PartialEq, Eq, Debug)]
-pub(super) struct May {
+pub(super) struct Enabled {
     /// Whether the node has a pending disk write that can become durable in the next step.
     pub(super) persist: bool,
     /// One of the writes under way installs a snapshot, so a crash may happen in the middle of the install.
@@ -38,7 +38,7 @@ pub(super) struct May {
     pub(super) compact: bool,
 }
 
-impl Facts {
+impl NodeSummary {
     /// Returns the term and vote that the node can no longer lose. If a crash may still happen (`crashes`), these are the values on disk. Otherwise
     /// they are the values in memory.
     pub fn lowest(&self, crashes: bool) -> (u8, Option<u8>) {

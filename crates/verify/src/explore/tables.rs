@@ -11,14 +11,14 @@ use crate::explore::dead::Address;
 use crate::explore::fingerprint::key;
 use crate::explore::interner::Interner;
 use crate::explore::members;
-use crate::explore::node::Local;
+use crate::explore::node::ModelNode;
 use crate::explore::snapshot::Snapshot;
 use crate::explore::state::State;
-use crate::explore::summary::{Facts, May};
+use crate::explore::summary::{NodeSummary, Enabled};
 
 /// The interned components of all cluster states that the model checker has seen: node states, messages, entries, logs, memberships and snapshots.
 #[derive(Default)]
-pub struct Parts {
+pub struct Tables {
     pub(super) messages: Interner<Envelope>,
     addresses: Vec<Address>,
     entries: Interner<Entry>,
@@ -27,22 +27,22 @@ pub struct Parts {
     /// The distinct memberships that were active on any node.
     memberships: Interner<Arc<Membership>>,
     pub(super) snapshots: Interner<Snapshot>,
-    pub(super) locals: Interner<Local>,
+    pub(super) locals: Interner<ModelNode>,
     /// For each node state in `locals`: the summary (term, vote, role, log and more) that the safety checks read.
-    facts: Vec<Facts>,
+    summary: Vec<NodeSummary>,
 }
 
-impl Parts {
-    pub(super) fn local_number(&mut self, local: &Local) -> u32 {
+impl Tables {
+    pub(super) fn local_number(&mut self, local: &ModelNode) -> u32 {
         let number = self.locals.number(&key(local), || local.clone());
-        if number as usize == self.facts.len() {
+        if number as usize == self.summary.len() {
             let log = local.log();
             let committed = usize::try_from(local.commit().0).expect("logs are short here");
             let small = |number| u8::try_from(number).expect("terms and ids are small here");
             let vote = |vote: Option<NodeId>| vote.map(|node| small(node.get()));
             let lowest = local.lowest();
             let members = members::newest(&log).map(|(_, members)| Arc::clone(members)).unwrap_or_default();
-            let facts = Facts {
+            let summary = NodeSummary {
                 log: self.list_number(&log),
                 disk: self.list_number(&local.disk()),
                 committed: self.list_number(&log[..committed]),
@@ -51,16 +51,16 @@ impl Parts {
                 disk_vote: (small(lowest.term.0), vote(lowest.vote)),
                 role: local.role(),
                 members: self.membership_number(&members),
-                may: May {
-                    persist: local.writes_under_way() > 0,
+                enabled: Enabled {
+                    persist: local.pending_writes() > 0,
                     name_install: local.installs(),
                     snapshot: local.may_apply() > local.snapshot_last().index,
                     compact: local.base().index < local.snapshot_last().index,
                 },
             };
-            self.facts.push(facts);
+            self.summary.push(summary);
         }
-        assert!(self.facts.len() == self.locals.len(), "the facts of each node state are known");
+        assert!(self.summary.len() == self.locals.len(), "the facts of each node state are known");
         number
     }
 
@@ -88,7 +88,7 @@ impl Parts {
     }
 
     /// The sorted ids of the messages in flight from `from` to `to`. Both are node positions (id minus one).
-    pub fn on_the_way(&self, state: &State, from: usize, to: usize) -> Vec<u16> {
+    pub fn in_flight(&self, state: &State, from: usize, to: usize) -> Vec<u16> {
         let goes = |message: &&u16| {
             let address = &self.addresses[usize::from(**message)];
             (address.from, address.to) == (from, to)
@@ -97,12 +97,12 @@ impl Parts {
     }
 
     /// The summary of the interned node state `local` that the safety checks use.
-    pub fn facts(&self, local: u32) -> Facts {
-        self.facts[local as usize]
+    pub fn summary(&self, local: u32) -> NodeSummary {
+        self.summary[local as usize]
     }
 
     /// The node state that was interned as `number`.
-    pub fn local(&self, number: u32) -> &Local {
+    pub fn local(&self, number: u32) -> &ModelNode {
         self.locals.get(number)
     }
 
@@ -153,7 +153,7 @@ impl Parts {
     }
 }
 
-/// Converts the id of an interned value to 16 bits. The id always fits, because the model checker stops before the 16-bit ids run out (see [`Parts::is_full`]).
+/// Converts the id of an interned value to 16 bits. The id always fits, because the model checker stops before the 16-bit ids run out (see [`Tables::is_full`]).
 fn narrow(number: u32) -> u16 {
     u16::try_from(number).expect("the search ends before the numbers do")
 }

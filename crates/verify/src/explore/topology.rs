@@ -6,7 +6,7 @@ use quorate_raft::types::NodeId;
 
 /// The fixed settings of the explored cluster: its nodes, the behaviour of its messages, and the allowed membership changes.
 #[derive(Copy, Clone, PartialEq, Eq, Hash, Debug)]
-pub struct World {
+pub struct Topology {
     /// The number of initial voters. Their ids start at 1.
     pub nodes: u8,
     /// The number of spare nodes that may be added to the cluster. They have empty logs, and their ids follow those of the voters.
@@ -14,21 +14,21 @@ pub struct World {
     /// The kinds of membership change that operators may request.
     pub changes: Changes,
     /// Whether sent messages stay in flight for ever, so that each may arrive any number of times, or never. One copy of each is then enough.
-    pub messages_stay: bool,
+    pub duplicates: bool,
     /// Whether a message carries one entry at most.
     pub one_entry: bool,
     /// Whether donation is enabled: a voter sends a candidate the entries that the candidate lacks, instead of refusing the vote.
     pub donation: bool,
 }
 
-impl World {
+impl Topology {
     /// A cluster of `nodes` voters, with no spare nodes and all options off.
-    pub const fn from_voters(nodes: u8) -> World {
-        World {
+    pub const fn from_voters(nodes: u8) -> Topology {
+        Topology {
             nodes,
             spares: 0,
             changes: Changes::NONE,
-            messages_stay: false,
+            duplicates: false,
             one_entry: false,
             donation: false,
         }
@@ -44,22 +44,22 @@ impl World {
         self.ids().take(usize::from(self.nodes))
     }
 
-    /// Fills `wishes` with the changes that an operator may request in the membership `members`.
-    pub fn wishes(self, members: &Membership, wishes: &mut Vec<Wish>) {
-        wishes.clear();
+    /// Fills `change_requests` with the changes that an operator may request in the membership `members`.
+    pub fn change_requests(self, members: &Membership, change_requests: &mut Vec<ChangeRequest>) {
+        change_requests.clear();
         let Changes { learner, voter, replace, promote, remove } = self.changes;
         let has_spare = members.highest_id() < u64::from(self.nodes + self.spares);
-        wishes.extend((learner && has_spare).then_some(Wish::Learner));
-        wishes.extend((voter && has_spare).then_some(Wish::Voter));
+        change_requests.extend((learner && has_spare).then_some(ChangeRequest::Learner));
+        change_requests.extend((voter && has_spare).then_some(ChangeRequest::Voter));
         if replace && has_spare {
-            wishes.extend(members.voters.iter().map(|node| Wish::Replace(*node)));
+            change_requests.extend(members.voters.iter().map(|node| ChangeRequest::Replace(*node)));
         }
         if promote {
             let waits = |node: &&NodeId| !members.promotions.contains_key(node);
-            wishes.extend(members.learners.iter().filter(waits).map(|node| Wish::Promote(*node)));
+            change_requests.extend(members.learners.iter().filter(waits).map(|node| ChangeRequest::Promote(*node)));
         }
         if remove {
-            wishes.extend(members.members().into_iter().map(Wish::Remove));
+            change_requests.extend(members.members().into_iter().map(ChangeRequest::Remove));
         }
     }
 }
@@ -95,7 +95,7 @@ impl Changes {
 
 /// A membership change that an operator requests. A new node gets the next id.
 #[derive(Copy, Clone, PartialEq, Eq, Debug)]
-pub enum Wish {
+pub enum ChangeRequest {
     /// Adds a new node as a learner.
     Learner,
     /// Adds a new node, which becomes a voter once it has caught up.
@@ -108,7 +108,7 @@ pub enum Wish {
     Remove(NodeId),
 }
 
-impl Wish {
+impl ChangeRequest {
     /// Converts this request into the Raft core's `Change`. `members` is the leader's current membership.
     pub fn change(self, members: &Membership) -> Change {
         let add = |voter, replaces| Change::Add {
@@ -118,49 +118,49 @@ impl Wish {
             replaces,
         };
         match self {
-            Wish::Learner => add(false, None),
-            Wish::Voter => add(true, None),
-            Wish::Replace(node) => add(true, Some(node)),
-            Wish::Promote(node) => Change::Promote { node },
-            Wish::Remove(node) => Change::Remove { node },
+            ChangeRequest::Learner => add(false, None),
+            ChangeRequest::Voter => add(true, None),
+            ChangeRequest::Replace(node) => add(true, Some(node)),
+            ChangeRequest::Promote(node) => Change::Promote { node },
+            ChangeRequest::Remove(node) => Change::Remove { node },
         }
     }
 
     /// Encodes the membership change as a number below 2^16.
     pub fn code(self) -> u32 {
         let (kind, node) = match self {
-            Wish::Learner => (0, 0),
-            Wish::Voter => (1, 0),
-            Wish::Replace(node) => (2, node.get()),
-            Wish::Promote(node) => (3, node.get()),
-            Wish::Remove(node) => (4, node.get()),
+            ChangeRequest::Learner => (0, 0),
+            ChangeRequest::Voter => (1, 0),
+            ChangeRequest::Replace(node) => (2, node.get()),
+            ChangeRequest::Promote(node) => (3, node.get()),
+            ChangeRequest::Remove(node) => (4, node.get()),
         };
         kind << 8 | u32::from(u8::try_from(node).expect("ids are small here"))
     }
 
     /// Decodes a membership change from the result of `code`.
-    pub fn of_code(code: u32) -> Wish {
+    pub fn of_code(code: u32) -> ChangeRequest {
         let [node, kind, ..] = code.to_le_bytes();
         let node = || NodeId::new(u64::from(node));
         match kind {
-            0 => Wish::Learner,
-            1 => Wish::Voter,
-            2 => Wish::Replace(node()),
-            3 => Wish::Promote(node()),
-            4 => Wish::Remove(node()),
+            0 => ChangeRequest::Learner,
+            1 => ChangeRequest::Voter,
+            2 => ChangeRequest::Replace(node()),
+            3 => ChangeRequest::Promote(node()),
+            4 => ChangeRequest::Remove(node()),
             _ => unreachable!("no other codes are made"),
         }
     }
 }
 
-impl std::fmt::Display for Wish {
+impl std::fmt::Display for ChangeRequest {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         match self {
-            Wish::Learner => write!(f, "a new learner"),
-            Wish::Voter => write!(f, "a new voter"),
-            Wish::Replace(node) => write!(f, "a new voter in the place of {node}"),
-            Wish::Promote(node) => write!(f, "that {node} become a voter"),
-            Wish::Remove(node) => write!(f, "that {node} go"),
+            ChangeRequest::Learner => write!(f, "a new learner"),
+            ChangeRequest::Voter => write!(f, "a new voter"),
+            ChangeRequest::Replace(node) => write!(f, "a new voter in the place of {node}"),
+            ChangeRequest::Promote(node) => write!(f, "that {node} become a voter"),
+            ChangeRequest::Remove(node) => write!(f, "that {node} go"),
         }
     }
 }

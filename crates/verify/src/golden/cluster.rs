@@ -14,8 +14,8 @@ use quorate_raft::status::Role;
 use quorate_raft::types::{EntryId, Index, NodeId};
 use quorate_wal::{Log, LogError, SnapshotFile, WriteRequest};
 
-use super::wire::{Filter, Flying, Wire};
-use quorate_sim::check::{Checks, Seen, Violation};
+use super::wire::{Filter, InFlight, Wire};
+use quorate_sim::check::{Checks, NodeView, Violation};
 use quorate_sim::disk::{Fault, SimDisk};
 use quorate_sim::node::WALL_START_MS;
 use quorate_sim::node::storage;
@@ -229,7 +229,7 @@ impl Cluster {
             let ready = running.raft.ready();
             invariants::check(&running.raft);
             let status = running.raft.status();
-            let seen = Seen {
+            let seen = NodeView {
                 node: id,
                 term: status.term,
                 leads: status.role == Role::Leader,
@@ -241,11 +241,11 @@ impl Cluster {
             if is_empty(&ready, applied) {
                 return Ok(());
             }
-            self.carry_out(id, ready)?;
+            self.execute_ready(id, ready)?;
         }
     }
 
-    fn carry_out(&mut self, id: NodeId, ready: Ready) -> Result<(), String> {
+    fn execute_ready(&mut self, id: NodeId, ready: Ready) -> Result<(), String> {
         for envelope in &ready.messages {
             broken(self.checks.on_sent(envelope))?;
             self.wire.send(envelope);
@@ -359,7 +359,7 @@ impl Cluster {
         running.written.extend(done);
         if let Some(from) = refused.first().map(|write| write.number) {
             running.raft.step(Input::DiskFull { from });
-            self.checks.on_no_room(id, from);
+            self.checks.on_disk_full(id, from);
         }
         Ok(())
     }
@@ -434,8 +434,8 @@ impl Cluster {
 
     /// Delivers the messages that are now in flight and match `filter`.
     pub(super) fn deliver(&mut self, filter: &Filter) -> Result<(), String> {
-        for flying in self.wire.take(filter) {
-            self.arrive(&flying)?;
+        for in_flight in self.wire.take(filter) {
+            self.arrive(&in_flight)?;
         }
         Ok(())
     }
@@ -443,22 +443,22 @@ impl Cluster {
     /// Delivers messages until none is in flight.
     pub(super) fn settle(&mut self) -> Result<(), String> {
         for _ in 0..MAX_DELIVERIES {
-            let Some(flying) = self.wire.next() else { return Ok(()) };
-            self.arrive(&flying)?;
+            let Some(in_flight) = self.wire.next() else { return Ok(()) };
+            self.arrive(&in_flight)?;
         }
         Err(format!("{MAX_DELIVERIES} messages did not settle it"))
     }
 
-    fn arrive(&mut self, flying: &Flying) -> Result<(), String> {
-        let hears = self.nodes.get(&flying.to).is_some_and(|node| node.running.is_some());
-        if !hears || !self.network.carries(flying.from, flying.to) {
+    fn arrive(&mut self, in_flight: &InFlight) -> Result<(), String> {
+        let hears = self.nodes.get(&in_flight.to).is_some_and(|node| node.running.is_some());
+        if !hears || !self.network.carries(in_flight.from, in_flight.to) {
             return Ok(());
         }
-        let envelope = flying.arrive()?;
+        let envelope = in_flight.arrive()?;
         if self.shows_messages {
             self.out.push_str(&format!("    {}\n", describe(&envelope)));
         }
-        self.turn(flying.to, vec![Input::Received(envelope)])
+        self.turn(in_flight.to, vec![Input::Received(envelope)])
     }
 
     /// Fails unless the node's status line contains `words`.

@@ -7,7 +7,7 @@ use quorate_raft::ready::Input;
 use quorate_raft::types::{EntryId, NodeId};
 
 use super::cluster::Cluster;
-use super::wire::{Filter, Treatment};
+use super::wire::{Filter, Action};
 use quorate_sim::node::WALL_START_MS;
 
 /// Executes one line of a golden script.
@@ -16,8 +16,8 @@ use quorate_sim::node::WALL_START_MS;
 /// When the line is invalid, an expectation fails, or a rule was broken.
 pub(super) fn execute(cluster: &mut Cluster, line: &str) -> Result<(), String> {
     let words: Vec<&str> = line.split_whitespace().collect();
-    let (verb, rest) = words.split_first().ok_or("an empty line")?;
-    match (*verb, rest) {
+    let (command, rest) = words.split_first().ok_or("an empty line")?;
+    match (*command, rest) {
         ("cluster", [count, options @ ..]) => start(cluster, count, options),
         ("campaign", [name]) => cluster.turn(node(name)?, vec![Input::Campaign]),
         ("elect", [name]) => {
@@ -35,7 +35,7 @@ pub(super) fn execute(cluster: &mut Cluster, line: &str) -> Result<(), String> {
             cluster.turn(node(name)?, vec![Input::ReadIndex { ticket }])
         }
         ("join" | "add" | "learner" | "promote" | "remove" | "replace" | "transfer", words) => {
-            steer(cluster, verb, words)
+            steer(cluster, command, words)
         }
         ("tick", [who]) => tick(cluster, who, 1),
         ("tick", [who, count]) => tick(cluster, who, number(count)?),
@@ -49,13 +49,13 @@ pub(super) fn execute(cluster: &mut Cluster, line: &str) -> Result<(), String> {
         }
         ("settle", []) => cluster.settle(),
         ("deliver", words) => cluster.deliver(&filter(words)?),
-        ("cut" | "heal", words) => cut(cluster, verb, words),
-        ("drop", words) => treat(cluster, words, Treatment::Drop),
-        ("hold", words) => treat(cluster, words, Treatment::Hold),
-        ("copy", words) => treat(cluster, words, Treatment::Copy),
-        ("duplicate", words) => treat(cluster, words, Treatment::Duplicate),
+        ("cut" | "heal", words) => cut(cluster, command, words),
+        ("drop", words) => add_rule(cluster, words, Action::Drop),
+        ("hold", words) => add_rule(cluster, words, Action::Hold),
+        ("copy", words) => add_rule(cluster, words, Action::Copy),
+        ("duplicate", words) => add_rule(cluster, words, Action::Duplicate),
         ("pass" | "lose", []) | ("release", _) => {
-            match *verb {
+            match *command {
                 "pass" => cluster.wire.pass(),
                 "lose" => cluster.wire.lose(),
                 _ => cluster.wire.release(rest == ["reversed"]),
@@ -74,31 +74,31 @@ pub(super) fn execute(cluster: &mut Cluster, line: &str) -> Result<(), String> {
         ("damage", [name, id]) => cluster.damage_entry(node(name)?, entry_id(id)?),
         ("mend", [name]) => cluster.mend(node(name)?),
         ("image", [name]) => cluster.copy_disk(node(name)?),
-        ("rollback", [name]) => cluster.put_back(node(name)?),
-        ("refused" | "connected", [name, peer]) => connect(cluster, verb, node(name)?, node(peer)?),
+        ("rollback", [name]) => cluster.roll_back_disk(node(name)?),
+        ("refused" | "connected", [name, peer]) => connect(cluster, command, node(name)?, node(peer)?),
         ("outdated", [name]) => cluster.turn(node(name)?, vec![Input::RollbackDetected]),
         ("expect", [name, words @ ..]) => cluster.expect(node(name)?, &words.join(" ")),
         (
             "fill" | "room" | "stall" | "write" | "fsync" | "sync" | "unstall" | "crash" | "restart",
             [name],
-        ) => disk(cluster, verb, node(name)?),
+        ) => disk(cluster, command, node(name)?),
         _ => Err("this is no command of golden scripts".into()),
     }
 }
 
 /// Tells `node` the result of its attempt to connect to `peer`.
-fn connect(cluster: &mut Cluster, verb: &str, node: NodeId, peer: NodeId) -> Result<(), String> {
+fn connect(cluster: &mut Cluster, command: &str, node: NodeId, peer: NodeId) -> Result<(), String> {
     let input =
-        if verb == "refused" { Input::ConnectionRefused { peer } } else { Input::Accepted { by: peer } };
+        if command == "refused" { Input::ConnectionRefused { peer } } else { Input::Accepted { by: peer } };
     cluster.turn(node, vec![input])
 }
 
 /// Executes the script commands for membership changes and leadership transfers.
-fn steer(cluster: &mut Cluster, verb: &str, words: &[&str]) -> Result<(), String> {
-    match (verb, words) {
+fn steer(cluster: &mut Cluster, command: &str, words: &[&str]) -> Result<(), String> {
+    match (command, words) {
         ("join", [name]) => cluster.join(node(name)?),
         ("add" | "learner" | "promote" | "remove", [name, which]) => {
-            change(cluster, verb, node(name)?, which)
+            change(cluster, command, node(name)?, which)
         }
         ("replace", [name, old, new]) => {
             let (new, replaces) = (node(new)?, Some(node(old)?));
@@ -117,13 +117,13 @@ fn steer(cluster: &mut Cluster, verb: &str, words: &[&str]) -> Result<(), String
     }
 }
 
-fn change(cluster: &mut Cluster, verb: &str, at: NodeId, which: &str) -> Result<(), String> {
+fn change(cluster: &mut Cluster, command: &str, at: NodeId, which: &str) -> Result<(), String> {
     let which = node(which)?;
-    let change = match verb {
+    let change = match command {
         "promote" => Change::Promote { node: which },
         "remove" => Change::Remove { node: which },
         _ => {
-            let voter = verb == "add";
+            let voter = command == "add";
             Change::Add { node: Some(which), address: which.to_string(), voter, replaces: None }
         }
     };
@@ -227,8 +227,8 @@ fn pass_time(cluster: &mut Cluster, who: &str, ms: u64) -> Result<(), String> {
     nodes.into_iter().try_for_each(|node| cluster.pass_time(node, ms * 1_000))
 }
 
-fn cut(cluster: &mut Cluster, verb: &str, words: &[&str]) -> Result<(), String> {
-    match (verb, words) {
+fn cut(cluster: &mut Cluster, command: &str, words: &[&str]) -> Result<(), String> {
+    match (command, words) {
         ("heal", []) => cluster.network.heal(),
         ("heal", [link_name]) => {
             let (from, to) = link(link_name)?;
@@ -249,8 +249,8 @@ fn cut(cluster: &mut Cluster, verb: &str, words: &[&str]) -> Result<(), String> 
     Ok(())
 }
 
-fn disk(cluster: &mut Cluster, verb: &str, node: NodeId) -> Result<(), String> {
-    match verb {
+fn disk(cluster: &mut Cluster, command: &str, node: NodeId) -> Result<(), String> {
+    match command {
         "fill" => cluster.set_full(node, true),
         "room" => cluster.set_full(node, false),
         "stall" => cluster.stall(node),
@@ -266,9 +266,9 @@ fn disk(cluster: &mut Cluster, verb: &str, node: NodeId) -> Result<(), String> {
     }
 }
 
-fn treat(cluster: &mut Cluster, words: &[&str], treatment: Treatment) -> Result<(), String> {
+fn add_rule(cluster: &mut Cluster, words: &[&str], action: Action) -> Result<(), String> {
     let filter = filter(words)?;
-    cluster.wire.treat(filter, treatment);
+    cluster.wire.add_rule(filter, action);
     Ok(())
 }
 

@@ -5,7 +5,7 @@ use quorate_raft::types::{EntryId, NodeId};
 use quorate_wal::SnapshotFile;
 
 use super::cluster::{Cluster, Node};
-use quorate_sim::disk::corruption::{self, Rot};
+use quorate_sim::disk::corruption::{self, Corruption};
 use quorate_sim::node::storage;
 use quorate_sim::rng::Rng;
 
@@ -15,7 +15,7 @@ impl Cluster {
         let node = self.node_that_is_down(id)?;
         let file = corruption::file_of(&node.disk, entry).ok_or("the disk does not hold the entry")?;
         node.keep(&file);
-        Rot::Bit.strike(&node.disk, entry, &mut Rng::new(1));
+        Corruption::Bit.inject(&node.disk, entry, &mut Rng::new(1));
         Ok(())
     }
 
@@ -30,7 +30,7 @@ impl Cluster {
         node.keep(&file);
         let mut bytes = node.disk.contents(&file).unwrap_or_default();
         *bytes.last_mut().ok_or("the snapshot is empty")? ^= 1;
-        node.disk.plant(&file, &bytes);
+        node.disk.overwrite(&file, &bytes);
         Ok(())
     }
 
@@ -38,7 +38,7 @@ impl Cluster {
     pub(super) fn mend(&mut self, id: NodeId) -> Result<(), String> {
         let node = self.node_that_is_down(id)?;
         let (file, bytes) = node.intact.take().ok_or("nothing was damaged")?;
-        node.disk.plant(&file, &bytes);
+        node.disk.overwrite(&file, &bytes);
         Ok(())
     }
 
@@ -52,10 +52,10 @@ impl Cluster {
     }
 
     /// Replaces a node's disk by the copy that `copy_disk` saved.
-    pub(super) fn put_back(&mut self, id: NodeId) -> Result<(), String> {
+    pub(super) fn roll_back_disk(&mut self, id: NodeId) -> Result<(), String> {
         let node = self.node_that_is_down(id)?;
         node.disk = node.copy.take().ok_or("there is no copy of its disk")?;
-        self.checks.on_older_copy(id);
+        self.checks.on_rollback(id);
         Ok(())
     }
 

@@ -10,14 +10,14 @@ use quorate_sim::world::message_format::kind;
 /// All messages under way.
 #[derive(Debug, Default)]
 pub(super) struct Wire {
-    flying: VecDeque<Flying>,
-    held: Vec<Flying>,
+    in_flight: VecDeque<InFlight>,
+    held: Vec<InFlight>,
     rules: Vec<Rule>,
 }
 
 /// A message under way. It was encoded when it was sent and is decoded when it arrives.
 #[derive(Clone, Debug)]
-pub(super) struct Flying {
+pub(super) struct InFlight {
     pub(super) from: NodeId,
     pub(super) to: NodeId,
     kind: &'static str,
@@ -34,12 +34,12 @@ pub(super) struct Filter {
 #[derive(Debug)]
 struct Rule {
     filter: Filter,
-    treatment: Treatment,
+    action: Action,
 }
 
 /// What a script does with the messages that match a filter.
 #[derive(Copy, Clone, PartialEq, Eq, Debug)]
-pub(super) enum Treatment {
+pub(super) enum Action {
     Drop,
     Hold,
     Copy,
@@ -47,13 +47,13 @@ pub(super) enum Treatment {
 }
 
 impl Filter {
-    fn matches(&self, flying: &Flying) -> bool {
-        let kind = self.kind == "any" || self.kind == flying.kind;
-        kind && self.link.is_none_or(|link| link == (flying.from, flying.to))
+    fn matches(&self, in_flight: &InFlight) -> bool {
+        let kind = self.kind == "any" || self.kind == in_flight.kind;
+        kind && self.link.is_none_or(|link| link == (in_flight.from, in_flight.to))
     }
 }
 
-impl Flying {
+impl InFlight {
     /// The message, read from its bytes.
     pub(super) fn arrive(&self) -> Result<Envelope, String> {
         Envelope::decode(&mut self.bytes.clone())
@@ -66,49 +66,49 @@ impl Wire {
     pub(super) fn send(&mut self, envelope: &Envelope) {
         let mut bytes = BytesMut::new();
         envelope.encode(&mut bytes);
-        let flying = Flying {
+        let in_flight = InFlight {
             from: envelope.from,
             to: envelope.to,
             kind: kind(&envelope.message),
             bytes: bytes.freeze(),
         };
-        let rule = self.rules.iter().find(|rule| rule.filter.matches(&flying));
-        match rule.map(|rule| rule.treatment) {
-            Some(Treatment::Drop) => {}
-            Some(Treatment::Hold) => self.held.push(flying),
-            Some(Treatment::Copy) => {
-                self.held.push(flying.clone());
-                self.flying.push_back(flying);
+        let rule = self.rules.iter().find(|rule| rule.filter.matches(&in_flight));
+        match rule.map(|rule| rule.action) {
+            Some(Action::Drop) => {}
+            Some(Action::Hold) => self.held.push(in_flight),
+            Some(Action::Copy) => {
+                self.held.push(in_flight.clone());
+                self.in_flight.push_back(in_flight);
             }
-            Some(Treatment::Duplicate) => {
-                self.flying.push_back(flying.clone());
-                self.flying.push_back(flying);
+            Some(Action::Duplicate) => {
+                self.in_flight.push_back(in_flight.clone());
+                self.in_flight.push_back(in_flight);
             }
-            None => self.flying.push_back(flying),
+            None => self.in_flight.push_back(in_flight),
         }
     }
 
     /// The next message that arrives.
-    pub(super) fn next(&mut self) -> Option<Flying> {
-        self.flying.pop_front()
+    pub(super) fn next(&mut self) -> Option<InFlight> {
+        self.in_flight.pop_front()
     }
 
     /// Removes and returns the messages in flight that match `filter`.
-    pub(super) fn take(&mut self, filter: &Filter) -> Vec<Flying> {
-        let (taken, stay): (Vec<Flying>, Vec<Flying>) =
-            self.flying.drain(..).partition(|flying| filter.matches(flying));
-        self.flying = stay.into();
+    pub(super) fn take(&mut self, filter: &Filter) -> Vec<InFlight> {
+        let (taken, stay): (Vec<InFlight>, Vec<InFlight>) =
+            self.in_flight.drain(..).partition(|in_flight| filter.matches(in_flight));
+        self.in_flight = stay.into();
         taken
     }
 
     /// Drops all messages in flight.
     pub(super) fn lose(&mut self) {
-        self.flying.clear();
+        self.in_flight.clear();
     }
 
-    /// Applies `treatment` to all future messages that match `filter`.
-    pub(super) fn treat(&mut self, filter: Filter, treatment: Treatment) {
-        self.rules.push(Rule { filter, treatment });
+    /// Applies `action` to all future messages that match `filter`.
+    pub(super) fn add_rule(&mut self, filter: Filter, action: Action) {
+        self.rules.push(Rule { filter, action });
     }
 
     /// Removes all rules that drop, hold or duplicate messages.
@@ -121,6 +121,6 @@ impl Wire {
         if reversed {
             self.held.reverse();
         }
-        self.flying.extend(self.held.drain(..));
+        self.in_flight.extend(self.held.drain(..));
     }
 }

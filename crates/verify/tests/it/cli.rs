@@ -94,8 +94,8 @@ fn a_failing_run_is_written_into_the_corpus_and_runs_first_from_then_on() {
         12,
         &["written to", "replay --seed 3", "shrink --seed 3", "failing seed 3"],
     );
-    let page = format!("{directory}/seed-3-until-6s-drill-liveness.txt");
-    let text = fs::read_to_string(&page).expect("the page was written");
+    let entry = format!("{directory}/seed-3-until-6s-drill-liveness.txt");
+    let text = fs::read_to_string(&entry).expect("the page was written");
     assert!(
         text.starts_with(
             "run --seed 3 --until 6s --drill liveness\nbroke liveness: a drill goes on\ncommit "
@@ -103,9 +103,9 @@ fn a_failing_run_is_written_into_the_corpus_and_runs_first_from_then_on() {
         "{text}"
     );
     check(&many("--from 9"), 12, &["this run is kept in", "its story is not told yet", "failing seed 3"]);
-    fs::write(&page, text.replace(" --drill liveness", "")).expect("the directory is ours");
+    fs::write(&entry, text.replace(" --drill liveness", "")).expect("the directory is ours");
     check(&many("--from 9"), 0, &["1 runs of the corpus", "2 runs, each", "last seed 9: all rules held"]);
-    fs::write(&page, "seed 3\n").expect("the directory is ours");
+    fs::write(&entry, "seed 3\n").expect("the directory is ours");
     check(&many("--from 9"), 2, &["the corpus cannot be read", "a page has the lines"]);
 }
 

@@ -2,18 +2,18 @@
 
 use std::path::Path;
 
-use quorate_sim::runner::outcome::{Ended, attempt};
+use quorate_sim::runner::outcome::{RunOutcome, run_to_end};
 use quorate_sim::world::trace::TraceMode;
-use quorate_verify::corpus::{self, Page};
-use quorate_verify::run_config::Recipe;
+use quorate_verify::corpus::{self, CorpusEntry};
+use quorate_verify::run_config::RunConfig;
 
 const STORY: &str = "story:\nA node forgot its vote when it lost its power,\nbecause the vote was never written. It is written now.\n";
 
 /// Parses `text` as the file of a saved regression run, and checks the result. `expected` holds the bug description in that file (`Ok`), or a part of
 /// the error message (`Err`).
 fn check(text: &str, expected: Result<&str, &str>) {
-    let page = Page::parse(Path::new("corpus/seed-7.txt"), text);
-    let read = page.and_then(|page| page.lacks().map_or(Ok(page.story), Err));
+    let entry = CorpusEntry::parse(Path::new("corpus/seed-7.txt"), text);
+    let read = entry.and_then(|entry| entry.lacks().map_or(Ok(entry.story), Err));
     match (read, expected) {
         (Ok(story), Ok(expected)) => assert_eq!(story, expected),
         (Err(what), Err(words)) => assert!(what.contains(words), "{text}: {what}"),
@@ -23,12 +23,12 @@ fn check(text: &str, expected: Result<&str, &str>) {
 
 #[test]
 fn runs_that_once_failed_hold_and_have_their_stories() {
-    for page in corpus::read(&corpus::default_directory()).expect("the corpus can be read") {
-        if let Some(what) = page.lacks() {
+    for entry in corpus::read(&corpus::default_directory()).expect("the corpus can be read") {
+        if let Some(what) = entry.lacks() {
             panic!("{what}");
         }
-        let ended = attempt(&mut page.recipe.world(TraceMode::Off));
-        assert_eq!(ended.exit_code(), 0, "{}: {}", page.path.display(), ended.story());
+        let outcome = run_to_end(&mut entry.config.world(TraceMode::Off));
+        assert_eq!(outcome.exit_code(), 0, "{}: {}", entry.path.display(), outcome.describe());
     }
 }
 
@@ -55,14 +55,14 @@ fn a_page_that_is_none_names_its_line() {
 
 #[test]
 fn the_page_of_a_new_failure_lacks_only_its_story() {
-    let recipe = Recipe::parse("--seed 7 --standard --until 1.5s").expect("a recipe");
-    let ended = Ended::Panicked("assertion: one\nof two lines".into());
-    let text = corpus::new_page(&recipe, &ended, "abc", "2026-11-21");
+    let config = RunConfig::parse("--seed 7 --standard --until 1.5s").expect("a recipe");
+    let outcome = RunOutcome::Panicked("assertion: one\nof two lines".into());
+    let text = corpus::new_entry(&config, &outcome, "abc", "2026-11-21");
     check(&text, Err("has no story"));
-    let page = Page::parse(Path::new("x"), &text).expect("a new page can be read");
-    assert_eq!(page.recipe, recipe);
+    let entry = CorpusEntry::parse(Path::new("x"), &text).expect("a new page can be read");
+    assert_eq!(entry.config, config);
     assert!(text.contains("broke panic: assertion: one\ncommit abc\ndate 2026-11-21\n"), "{text}");
-    assert_eq!(corpus::file_name(&recipe), "seed-7-standard-until-1.5s.txt");
+    assert_eq!(corpus::file_name(&config), "seed-7-standard-until-1.5s.txt");
 }
 
 #[test]

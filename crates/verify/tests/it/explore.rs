@@ -6,23 +6,23 @@ use std::collections::BTreeSet;
 use quorate_verify::explore::action::Action;
 use quorate_verify::explore::fingerprint::{Fingerprints, Insert, fingerprint};
 use quorate_verify::explore::model::{Bounds, Start};
-use quorate_verify::explore::search::{Ended, Found, Limits, Search};
+use quorate_verify::explore::search::{SearchOutcome, SearchResult, Limits, Search};
 use quorate_verify::explore::state::{Budgets, State};
-use quorate_verify::explore::topology::{Changes, World};
+use quorate_verify::explore::topology::{Changes, Topology};
 
 const LIMITS: Limits = Limits { max_states: 1_000_000, max_bytes: 1 << 28 };
 
 fn bounds(nodes: u8, terms: u8, proposals: u8, crashes: u8) -> Bounds {
     let budgets = Budgets { proposals, crashes, ..Budgets::default() };
-    let world = World::from_voters(nodes);
-    Bounds { world, start: Start::Empty, terms, budgets, forgets_dead: true }
+    let topology = Topology::from_voters(nodes);
+    Bounds { topology, start: Start::Empty, terms, budgets, prunes_dead: true }
 }
 
-fn staying(bounds: Bounds) -> Bounds {
-    Bounds { world: World { messages_stay: true, ..bounds.world }, ..bounds }
+fn with_duplicates(bounds: Bounds) -> Bounds {
+    Bounds { topology: Topology { duplicates: true, ..bounds.topology }, ..bounds }
 }
 
-fn explore(bounds: Bounds) -> Found {
+fn explore(bounds: Bounds) -> SearchResult {
     Search::new(bounds, LIMITS).run()
 }
 
@@ -32,20 +32,20 @@ fn every_state_of_a_small_cluster_keeps_all_rules() {
     let single = bounds(1, 3, 2, 2);
     let single = Bounds { budgets: Budgets { heartbeats: 1, ..single.budgets }, ..single };
     for (bounds, states, depth) in
-        [(bounds(3, 1, 1, 1), 48_532, 23), (staying(bounds(3, 1, 1, 1)), 43_621, 24), (single, 1_087, 16)]
+        [(bounds(3, 1, 1, 1), 48_532, 23), (with_duplicates(bounds(3, 1, 1, 1)), 43_621, 24), (single, 1_087, 16)]
     {
         let found = explore(bounds);
-        assert_eq!((found.ended, found.states, found.depth), (Ended::Complete, states, depth), "{bounds:?}");
+        assert_eq!((found.outcome, found.states, found.depth), (SearchOutcome::Complete, states, depth), "{bounds:?}");
     }
 }
 
 /// The bounds for a state-space search that starts with a leader already elected.
-fn led(nodes: u8, terms: u8, budgets: Budgets) -> Bounds {
-    Bounds { start: Start::Led, budgets, ..bounds(nodes, terms, 0, 0) }
+fn elected(nodes: u8, terms: u8, budgets: Budgets) -> Bounds {
+    Bounds { start: Start::Elected, budgets, ..bounds(nodes, terms, 0, 0) }
 }
 
 fn changing(bounds: Bounds, spares: u8, changes: Changes) -> Bounds {
-    Bounds { world: World { spares, changes, ..bounds.world }, ..bounds }
+    Bounds { topology: Topology { spares, changes, ..bounds.topology }, ..bounds }
 }
 
 const ONE_CHANGE: Budgets = Budgets { changes: 1, ..NOTHING };
@@ -55,7 +55,7 @@ const NOTHING: Budgets = Budgets {
     proposals: 0,
     crashes: 0,
     heartbeats: 0,
-    silences: 0,
+    quorum_timeouts: 0,
     campaigns: None,
     snapshots: 0,
     installs: 0,
@@ -76,17 +76,17 @@ fn every_state_with_snapshots_transfers_or_changes_keeps_all_rules() {
     let taken = Budgets { crashes: 1, snapshots: 1, installs: 1, ..ONE_CHANGE };
     let broken_off = Budgets { crashes: 1, ..ONE_SNAPSHOT };
     for (bounds, states, depth) in [
-        (led(3, 1, broken_off), 1_942, 12),
-        (led(3, 2, once(ONE_TRANSFER)), 1_635, 15),
-        (led(3, 2, Budgets { crashes: 1, ..once(ONE_TRANSFER) }), 10_248, 16),
-        (changing(led(3, 2, once(ONE_CHANGE)), 0, REMOVE), 31_391, 31),
-        (changing(led(3, 1, ONE_CHANGE), 1, VOTER), 56_128, 38),
-        (changing(led(2, 1, ONE_CHANGE), 1, REPLACE), 295, 25),
-        (changing(led(2, 1, Budgets { changes: 2, ..ONE_CHANGE }), 1, LEARNER), 639, 32),
-        (changing(led(2, 1, taken), 0, REMOVE), 1_271, 13),
+        (elected(3, 1, broken_off), 1_942, 12),
+        (elected(3, 2, once(ONE_TRANSFER)), 1_635, 15),
+        (elected(3, 2, Budgets { crashes: 1, ..once(ONE_TRANSFER) }), 10_248, 16),
+        (changing(elected(3, 2, once(ONE_CHANGE)), 0, REMOVE), 31_391, 31),
+        (changing(elected(3, 1, ONE_CHANGE), 1, VOTER), 56_128, 38),
+        (changing(elected(2, 1, ONE_CHANGE), 1, REPLACE), 295, 25),
+        (changing(elected(2, 1, Budgets { changes: 2, ..ONE_CHANGE }), 1, LEARNER), 639, 32),
+        (changing(elected(2, 1, taken), 0, REMOVE), 1_271, 13),
     ] {
         let found = explore(bounds);
-        assert_eq!((found.ended, found.states, found.depth), (Ended::Complete, states, depth), "{bounds:?}");
+        assert_eq!((found.outcome, found.states, found.depth), (SearchOutcome::Complete, states, depth), "{bounds:?}");
     }
 }
 
@@ -94,34 +94,34 @@ fn every_state_with_snapshots_transfers_or_changes_keeps_all_rules() {
 /// entry. No committed entry may be lost.
 fn at_figure_8() -> Bounds {
     let budgets = Budgets { campaigns: Some(1), ..Budgets::default() };
-    let world = World { one_entry: true, ..World::from_voters(5) };
-    Bounds { world, start: Start::Figure8, terms: 4, budgets, forgets_dead: true }
+    let topology = Topology { one_entry: true, ..Topology::from_voters(5) };
+    Bounds { topology, start: Start::Figure8, terms: 4, budgets, prunes_dead: true }
 }
 
 #[test]
 fn an_entry_of_an_older_term_on_a_majority_may_be_replaced_and_is_not_committed() {
     let found = explore(at_figure_8());
-    assert_eq!((found.ended, found.states, found.depth), (Ended::Complete, 70_170, 40));
+    assert_eq!((found.outcome, found.states, found.depth), (SearchOutcome::Complete, 70_170, 40));
 }
 
 /// Runs the state search twice: one search drops messages that can have no effect, and the other keeps them. Both searches must visit the same
 /// states, if those messages are ignored in the comparison.
 fn check_nothing_is_missed(bounds: Bounds) {
-    let mut whole = Search::new(Bounds { forgets_dead: false, ..bounds }, LIMITS);
+    let mut whole = Search::new(Bounds { prunes_dead: false, ..bounds }, LIMITS);
     let (mut states, mut all) = (Vec::new(), BTreeSet::new());
     let found = whole.run_with(&mut |model, state| {
         let mut reduced = state.clone();
-        model.forget_dead(&mut reduced);
+        model.prune_dead(&mut reduced);
         model.sum(&mut reduced);
         all.insert(model.fingerprint(&reduced));
         states.push(state.clone());
     });
-    assert_eq!(found.ended, Ended::Complete);
+    assert_eq!(found.outcome, SearchOutcome::Complete);
     let mut kept = BTreeSet::new();
     let found = Search::new(bounds, LIMITS).run_with(&mut |model, state| {
         kept.insert(model.fingerprint(state));
     });
-    assert_eq!((found.ended, found.states), (Ended::Complete, kept.len() as u64));
+    assert_eq!((found.outcome, found.states), (SearchOutcome::Complete, kept.len() as u64));
     assert!(
         all == kept,
         "{bounds:?}: {} states are {}, but {} are seen",
@@ -136,14 +136,14 @@ fn check_nothing_is_missed(bounds: Bounds) {
 fn check_dead_messages_do_nothing(search: &mut Search, state: &State) {
     let model = search.model();
     let mut without = state.clone();
-    model.forget_dead(&mut without);
+    model.prune_dead(&mut without);
     let dead = state.messages.iter().filter(|message| without.messages.binary_search(message).is_err());
     for message in dead {
         let mut next = State::default();
         if model.follow(state, Action::Deliver(*message), &mut next) == Ok(true) {
-            model.forget_dead(&mut next);
+            model.prune_dead(&mut next);
             next.sum = without.sum;
-            assert!(next == without, "a dead message does something: {:?}", model.parts().message(*message));
+            assert!(next == without, "a dead message does something: {:?}", model.tables().message(*message));
         }
     }
 }
@@ -152,37 +152,37 @@ fn check_dead_messages_do_nothing(search: &mut Search, state: &State) {
 fn what_is_not_told_apart_hides_no_state() {
     check_nothing_is_missed(bounds(3, 1, 0, 1));
     check_nothing_is_missed(bounds(2, 2, 1, 1));
-    check_nothing_is_missed(staying(bounds(2, 2, 1, 1)));
-    check_nothing_is_missed(staying(bounds(3, 1, 0, 0)));
-    let budgets = Budgets { proposals: 1, heartbeats: 1, silences: 1, ..Budgets::default() };
+    check_nothing_is_missed(with_duplicates(bounds(2, 2, 1, 1)));
+    check_nothing_is_missed(with_duplicates(bounds(3, 1, 0, 0)));
+    let budgets = Budgets { proposals: 1, heartbeats: 1, quorum_timeouts: 1, ..Budgets::default() };
     check_nothing_is_missed(Bounds { budgets, ..bounds(2, 2, 0, 0) });
 }
 
 #[test]
 fn what_is_not_told_apart_hides_no_state_of_changing_members() {
     let once = |budgets| Budgets { campaigns: Some(1), ..budgets };
-    check_nothing_is_missed(led(2, 2, Budgets { crashes: 1, ..once(ONE_SNAPSHOT) }));
-    check_nothing_is_missed(led(3, 2, once(ONE_TRANSFER)));
-    check_nothing_is_missed(changing(led(3, 1, ONE_CHANGE), 0, REMOVE));
-    check_nothing_is_missed(changing(led(3, 2, once(ONE_CHANGE)), 0, REMOVE));
+    check_nothing_is_missed(elected(2, 2, Budgets { crashes: 1, ..once(ONE_SNAPSHOT) }));
+    check_nothing_is_missed(elected(3, 2, once(ONE_TRANSFER)));
+    check_nothing_is_missed(changing(elected(3, 1, ONE_CHANGE), 0, REMOVE));
+    check_nothing_is_missed(changing(elected(3, 2, once(ONE_CHANGE)), 0, REMOVE));
     // The next case has a message that can never be delivered: the `TimeoutNow` from a removed leader. That message would start an election, but this
     // case allows no elections.
-    let unheard = Budgets { crashes: 1, campaigns: Some(0), ..ONE_CHANGE };
-    check_nothing_is_missed(changing(led(3, 2, unheard), 0, REMOVE));
-    check_nothing_is_missed(changing(led(2, 1, ONE_CHANGE), 1, VOTER));
-    check_nothing_is_missed(changing(led(2, 1, ONE_CHANGE), 1, REPLACE));
+    let muted = Budgets { crashes: 1, campaigns: Some(0), ..ONE_CHANGE };
+    check_nothing_is_missed(changing(elected(3, 2, muted), 0, REMOVE));
+    check_nothing_is_missed(changing(elected(2, 1, ONE_CHANGE), 1, VOTER));
+    check_nothing_is_missed(changing(elected(2, 1, ONE_CHANGE), 1, REPLACE));
     let taken = Budgets { crashes: 1, snapshots: 1, installs: 1, ..ONE_CHANGE };
-    check_nothing_is_missed(changing(led(2, 1, taken), 0, REMOVE));
+    check_nothing_is_missed(changing(elected(2, 1, taken), 0, REMOVE));
 }
 
 #[test]
 fn a_search_ends_at_its_limits_and_says_so() {
     let found = Search::new(bounds(3, 2, 1, 1), Limits { max_states: 1_000, ..LIMITS }).run();
-    assert_eq!(found.ended, Ended::Limit("states"));
+    assert_eq!(found.outcome, SearchOutcome::Limit("states"));
     assert!((1_000..1_100).contains(&found.states), "{}", found.states);
 
     let found = Search::new(bounds(3, 2, 1, 1), Limits { max_bytes: 1 << 18, ..LIMITS }).run();
-    assert_eq!(found.ended, Ended::Limit("memory"));
+    assert_eq!(found.outcome, SearchOutcome::Limit("memory"));
 }
 
 #[test]

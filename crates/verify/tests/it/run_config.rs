@@ -1,16 +1,16 @@
 //! Tests that a line of options describes a run exactly, and can be parsed and printed.
 
-use quorate_verify::run_config::Recipe;
+use quorate_verify::run_config::RunConfig;
 
 /// Checks that `line` parses, and that the parsed recipe prints as `written`.
 fn check(line: &str, written: &str) {
-    let recipe = Recipe::parse(line).unwrap_or_else(|what| panic!("{line}: {what}"));
-    assert_eq!(recipe.to_string(), written);
-    assert_eq!(Recipe::parse(written), Ok(recipe));
+    let config = RunConfig::parse(line).unwrap_or_else(|what| panic!("{line}: {what}"));
+    assert_eq!(config.to_string(), written);
+    assert_eq!(RunConfig::parse(written), Ok(config));
 }
 
 fn refused(line: &str, words: &str) {
-    let what = Recipe::parse(line).expect_err(line);
+    let what = RunConfig::parse(line).expect_err(line);
     assert!(what.contains(words), "{line}: {what}");
 }
 
@@ -41,11 +41,11 @@ fn what_is_no_run_is_refused_in_words() {
 
 #[test]
 fn what_is_put_in_place_of_the_drawn_is_what_runs() {
-    let recipe = Recipe::parse("--seed 7 --nodes 2 --clients 3 --operations 4 --until 9s").expect("a recipe");
-    let profile = recipe.profile();
+    let config = RunConfig::parse("--seed 7 --nodes 2 --clients 3 --operations 4 --until 9s").expect("a recipe");
+    let profile = config.profile();
     assert_eq!((profile.nodes, profile.clients), (2, 3));
     assert_eq!((profile.max_operations, profile.faulty_us), (4, 9_000_000));
-    let mut world = recipe.world(quorate_sim::world::trace::TraceMode::Off);
+    let mut world = config.world(quorate_sim::world::trace::TraceMode::Off);
     world.run().expect("seed 7 holds");
     assert_eq!((world.nodes_len(), world.operations_len()), (2, 4));
 }

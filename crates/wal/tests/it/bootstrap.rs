@@ -235,7 +235,7 @@ fn an_overlay_shows_what_a_disk_would_and_changes_nothing() {
         below.create_dir("wal").unwrap();
         for (name, len) in [("a", 100), ("wal/b", 9000), ("wal/c", 4096)] {
             let bytes: Vec<u8> = (0..len).map(|_| u8::try_from(rng.below(256)).unwrap()).collect();
-            below.plant(name, &bytes);
+            below.overwrite(name, &bytes);
         }
         let before: Vec<_> = below.names().iter().map(|name| (name.clone(), below.contents(name))).collect();
         let (real, overlay) = (below.fork(Rng::new(seed)), Overlay::new(below.clone()));

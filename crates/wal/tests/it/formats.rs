@@ -70,7 +70,7 @@ fn a_directory_of_format_0_opens_and_is_written_the_same() {
     for name in FILES {
         let bytes = std::fs::read(golden(name)).unwrap();
         assert!(disk.contents(name).unwrap() == bytes, "{name} is written in another form than format 0");
-        old.plant(name, &bytes);
+        old.overwrite(name, &bytes);
     }
     let names = disk.names();
     assert!(names.iter().all(|name| FILES.contains(&name.as_str()) || name == "LOCK"), "{names:?}");

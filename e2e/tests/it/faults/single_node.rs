@@ -8,7 +8,7 @@ use quorate_api::instance::Instance;
 use quorate_e2e::fault::process::{DiskFault, Tracer, pause, signal};
 use quorate_e2e::fault::proxy::Rule;
 use quorate_e2e::{BOUND, Cluster, Network, Options, http_answer, http_ask};
-use quorate_sim::check::linearizable::history::{Answer, Call};
+use quorate_sim::check::linearizable::history::{Output, Call};
 
 use crate::workload::history::standing;
 use crate::workload::load::{Load, connect_patiently};
@@ -103,10 +103,10 @@ async fn paused_beyond_its_reign(ignorant: bool) {
         let told = answer.starts_with("HTTP/1.1 200").then(|| {
             let body = answer.split_once("\r\n\r\n").expect("a head and a body").1;
             let instance: Instance = serde_json::from_str(body).expect("an instance");
-            Answer::Standing(Some(standing(&instance.state, instance.revision)))
+            Output::InstanceState(Some(standing(&instance.state, instance.revision)))
         });
         served += usize::from(told.is_some());
-        process.answer(Some(told.unwrap_or(Answer::Refused)));
+        process.answer(Some(told.unwrap_or(Output::Refused)));
     }
     println!("{served} of {CLIENTS} questions were served");
     cluster.heal().expect("it heals");

@@ -12,7 +12,7 @@ use quorate_api::history::HistoryKind;
 use quorate_api::instance::CreateInstance;
 use quorate_api::proposal::{Expect, Propose};
 use quorate_client::{Client, ListQuery, RequestId, RetryPolicy, WriteOptions, random_id};
-use quorate_sim::check::linearizable::history::{Answer, Call};
+use quorate_sim::check::linearizable::history::{Output, Call};
 
 use crate::workload::history::{EVENTS, Process, Recorder, standing, told_of_creation, told_of_proposal};
 use crate::workload::load::{connect, connect_with, pause, with_key};
@@ -55,7 +55,7 @@ enum Wish {
 }
 
 impl Wish {
-    async fn ask(&self, client: &Client, id: &str, options: &WriteOptions) -> Option<Answer> {
+    async fn ask(&self, client: &Client, id: &str, options: &WriteOptions) -> Option<Output> {
         match self {
             Wish::Create(create) => told_of_creation(&client.create("lifecycle", create, options).await),
             Wish::Propose(propose) => {
@@ -72,7 +72,7 @@ impl Wish {
         client: &Client,
         id: &str,
         options: &WriteOptions,
-    ) -> Option<Answer> {
+    ) -> Option<Output> {
         let mut told = self.ask(client, id, options).await;
         for _ in 1..ATTEMPTS {
             match (known, &told) {
@@ -80,7 +80,7 @@ impl Wish {
                 (Known::No, _) | (_, Some(_)) => break,
             }
             // If a retry is refused, the result stays unknown, because an earlier attempt may have been applied.
-            told = self.ask(client, id, options).await.filter(|told| *told != Answer::Refused);
+            told = self.ask(client, id, options).await.filter(|told| *told != Output::Refused);
         }
         told
     }
@@ -132,7 +132,7 @@ impl Worker {
             0 => self.create(&client, &id).await,
             1..=8 => self.propose(&client, &id).await,
             9..=12 => {
-                if let Some(Answer::Standing(Some(standing))) = self.process.read(&client, &id).await {
+                if let Some(Output::InstanceState(Some(standing))) = self.process.read(&client, &id).await {
                     self.seen = standing.revision;
                 }
             }
@@ -177,7 +177,7 @@ impl Worker {
         let propose = Propose { event: Some(name.to_owned()), expect, ..Propose::default() };
         self.process.call(id, Call::Propose { event, revision });
         let told = Wish::Propose(propose).insist(known, client, id, &options).await;
-        if let Some(Answer::Moved(standing) | Answer::Rejected(Some(standing))) = &told {
+        if let Some(Output::Moved(standing) | Output::Rejected(Some(standing))) = &told {
             self.seen = standing.revision;
         }
         self.process.answer(told);
@@ -198,7 +198,7 @@ impl Worker {
                 HistoryKind::Rejected { .. } | HistoryKind::Deleted { .. } | HistoryKind::Defined => None,
             })
         });
-        self.process.answer(Some(last.map_or(Answer::Refused, |last| Answer::Standing(Some(last)))));
+        self.process.answer(Some(last.map_or(Output::Refused, |last| Output::InstanceState(Some(last)))));
     }
 
     /// Sends a list request, and records it for the linearizability check as one read of each shared instance.
@@ -213,9 +213,9 @@ impl Worker {
                 let found = page.instances.iter().find(|instance| instance.id == *id);
                 let found = found.map(|instance| standing(&instance.state, instance.revision));
                 // The list of instances is paginated. If the instance is not on this first page, record it as absent only when there are no more pages.
-                (found.is_some() || page.cursor.is_none()).then_some(Answer::Standing(found))
+                (found.is_some() || page.cursor.is_none()).then_some(Output::InstanceState(found))
             });
-            process.answer(Some(told.unwrap_or(Answer::Refused)));
+            process.answer(Some(told.unwrap_or(Output::Refused)));
         }
     }
 }

@@ -14,9 +14,9 @@ use quorate_api::outcome::{self, Outcome};
 use quorate_api::problem::{ProblemCode, WasApplied};
 use quorate_client::{Client, ClientError};
 use quorate_sim::check::linearizable::history::{
-    Answer, Call, Event, History, Kind, Object, Operation, Phase, Standing,
+    Output, Call, Event, History, Kind, Object, Operation, Phase, InstanceState,
 };
-use quorate_sim::check::linearizable::search::{Effort, Verdict, judge};
+use quorate_sim::check::linearizable::search::{Effort, Verdict, check_history};
 
 /// The most search steps that the linearizability check may take for one instance. It usually needs about one step for each
 /// operation, because the revision numbers in the answers rule out most orders.
@@ -107,27 +107,27 @@ impl Process {
     }
 
     /// Records the answer, after it has arrived; `None`: the result of the call is unknown.
-    pub(crate) fn answer(&self, answer: Option<Answer>) {
+    pub(crate) fn answer(&self, answer: Option<Output>) {
         let mut record = self.recorder.lock();
         match answer {
-            Some(answer) => record.history.answer(self.number, answer),
+            Some(answer) => record.history.complete(self.number, answer),
             None => record.history.give_up(self.number),
         }
     }
 
     /// Reads an instance through this client, and records the read.
-    pub(crate) async fn read(&self, client: &Client, id: &str) -> Option<Answer> {
+    pub(crate) async fn read(&self, client: &Client, id: &str) -> Option<Output> {
         self.call(id, Call::Read);
         let told = match client.instance("lifecycle", id).await {
-            Ok(instance) => Answer::Standing(Some(standing(&instance.state, instance.revision))),
+            Ok(instance) => Output::InstanceState(Some(standing(&instance.state, instance.revision))),
             Err(ClientError::Refused { problem, .. }) if problem.code == ProblemCode::InstanceNotFound => {
-                Answer::Standing(None)
+                Output::InstanceState(None)
             }
             // A read changes nothing, so a failed read can be recorded as refused.
-            Err(_) => Answer::Refused,
+            Err(_) => Output::Refused,
         };
         self.answer(Some(told.clone()));
-        (told != Answer::Refused).then_some(told)
+        (told != Output::Refused).then_some(told)
     }
 }
 
@@ -146,7 +146,7 @@ impl Record {
     }
 
     /// Replaces the recorded answer of the operation at index `place`. Tests use this to verify that the linearizability check detects a wrong answer.
-    pub(crate) fn forge(&mut self, place: usize, answer: Answer) {
+    pub(crate) fn forge(&mut self, place: usize, answer: Output) {
         self.history.forge(place, answer);
     }
 
@@ -155,7 +155,7 @@ impl Record {
     /// # Errors
     /// If the history is not linearizable, or the check gives up after `MAX_STEPS` steps. The error message lists all operations on the affected instance.
     pub(crate) fn judge(&self) -> Result<Effort, String> {
-        let (verdict, effort) = judge(&self.history, MAX_STEPS);
+        let (verdict, effort) = check_history(&self.history, MAX_STEPS);
         match verdict {
             Verdict::Linearizable => Ok(effort),
             Verdict::Broken { object, blocked, explained } => Err(format!(
@@ -181,7 +181,7 @@ impl Record {
                 self.operations().len(),
                 self.processes,
                 effort.objects,
-                self.operations().iter().filter(|operation| operation.answered.is_none()).count(),
+                self.operations().iter().filter(|operation| operation.completion.is_none()).count(),
                 effort.steps,
                 begin.elapsed()
             ),
@@ -203,8 +203,8 @@ impl Record {
             if operation.object != object {
                 continue;
             }
-            let (at, answer) = match &operation.answered {
-                Some(answered) => (answered.at.to_string(), format!("{:?}", answered.answer)),
+            let (at, answer) = match &operation.completion {
+                Some(done) => (done.at.to_string(), format!("{:?}", done.output)),
                 None => ("never".to_owned(), "unknown".to_owned()),
             };
             let Operation { called_at, process, call, .. } = operation;
@@ -219,14 +219,14 @@ impl Record {
 pub(crate) const EVENTS: [(&str, Event); 3] =
     [("start", Event::Start), ("stop", Event::Stop), ("reset", Event::Reset)];
 
-pub(crate) fn standing(state: &str, revision: u64) -> Standing {
+pub(crate) fn standing(state: &str, revision: u64) -> InstanceState {
     let phase = match state {
         "Init" => Phase::Init,
         "Running" => Phase::Running,
         "Stopped" => Phase::Stopped,
         other => panic!("`lifecycle` has no state {other}"),
     };
-    Standing { phase, revision }
+    InstanceState { phase, revision }
 }
 
 /// One change of an instance, from its history.
@@ -234,7 +234,7 @@ pub(crate) struct Change {
     /// The index of the log entry that caused the change.
     pub(crate) index: u64,
     /// The state and revision of the instance after the change.
-    pub(crate) standing: Standing,
+    pub(crate) standing: InstanceState,
     /// The time of the entry, in milliseconds since 1970.
     pub(crate) time_ms: u64,
     /// The idempotency key of the proposal, if it had one.
@@ -280,10 +280,10 @@ pub(crate) async fn changes_so_far(client: &Client, id: &str) -> Option<(Vec<Cha
     Some((changes, rejected))
 }
 
-/// Converts the result of a request to create an instance into an `Answer` for the linearizability check. Returns `None` if the request's effect is unknown.
-pub(crate) fn told_of_creation(answer: &Result<Outcome, ClientError>) -> Option<Answer> {
+/// Converts the result of a request to create an instance into an `Output` for the linearizability check. Returns `None` if the request's effect is unknown.
+pub(crate) fn told_of_creation(answer: &Result<Outcome, ClientError>) -> Option<Output> {
     match answer {
-        Ok(Outcome::Created(created)) => Some(Answer::Moved(standing(&created.state, created.revision))),
+        Ok(Outcome::Created(created)) => Some(Output::Moved(standing(&created.state, created.revision))),
         Ok(Outcome::Rejected(rejection)) => Some(rejected(rejection)),
         Ok(other) => panic!("not the outcome of a creation: {other:?}"),
         Err(error) => refused(error),
@@ -291,10 +291,10 @@ pub(crate) fn told_of_creation(answer: &Result<Outcome, ClientError>) -> Option<
 }
 
 /// Converts the result of a proposal for the linearizability check; `None` if its effect is unknown.
-pub(crate) fn told_of_proposal(answer: &Result<outcome::Answer, ClientError>) -> Option<Answer> {
+pub(crate) fn told_of_proposal(answer: &Result<outcome::Output, ClientError>) -> Option<Output> {
     match answer {
         Ok(answer) => match &answer.outcome {
-            Outcome::Committed(moved) => Some(Answer::Moved(standing(&moved.to, moved.revision))),
+            Outcome::Committed(moved) => Some(Output::Moved(standing(&moved.to, moved.revision))),
             Outcome::Rejected(rejection) => Some(rejected(rejection)),
             other @ (Outcome::Created(_) | Outcome::Ignored(_)) => {
                 panic!("unexpected for `lifecycle`: {other:?}")
@@ -304,15 +304,15 @@ pub(crate) fn told_of_proposal(answer: &Result<outcome::Answer, ClientError>) ->
     }
 }
 
-fn rejected(rejection: &outcome::Rejection) -> Answer {
+fn rejected(rejection: &outcome::Rejection) -> Output {
     let state = rejection.state.as_deref();
-    Answer::Rejected(state.zip(rejection.revision).map(|(state, revision)| standing(state, revision)))
+    Output::Rejected(state.zip(rejection.revision).map(|(state, revision)| standing(state, revision)))
 }
 
 /// Converts a client error for the linearizability check: `Refused` if the call was not accepted, `None` if it may take effect or has done so.
-fn refused(error: &ClientError) -> Option<Answer> {
+fn refused(error: &ClientError) -> Option<Output> {
     match error.applied() {
-        WasApplied::No => Some(Answer::Refused),
+        WasApplied::No => Some(Output::Refused),
         WasApplied::Unknown | WasApplied::Yes => None,
     }
 }

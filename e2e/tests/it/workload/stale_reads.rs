@@ -10,7 +10,7 @@ use std::time::Duration;
 use quorate_api::instance::Instance;
 use quorate_client::{Client, Endpoint};
 use quorate_e2e::http_get;
-use quorate_sim::check::linearizable::history::Standing;
+use quorate_sim::check::linearizable::history::InstanceState;
 
 use crate::workload::history::{Recorder, changes, standing};
 
@@ -25,7 +25,7 @@ pub(crate) struct Glance {
     id: String,
     /// The applied index of the node at the time of the read.
     applied: u64,
-    saw: Standing,
+    saw: InstanceState,
 }
 
 /// Threads that send stale reads, one for each node.
@@ -85,7 +85,7 @@ fn glance(address: &str, id: String) -> Option<Glance> {
 
 /// Compares each stale read with the complete history of its instance, which `client` reads.
 pub(crate) async fn check(client: &Client, glances: &[Glance]) {
-    let mut known: BTreeMap<&str, Vec<(u64, Standing)>> = BTreeMap::new();
+    let mut known: BTreeMap<&str, Vec<(u64, InstanceState)>> = BTreeMap::new();
     for glance in glances {
         if !known.contains_key(glance.id.as_str()) {
             let (changes, _) = changes(client, &glance.id).await;
@@ -98,7 +98,7 @@ pub(crate) async fn check(client: &Client, glances: &[Glance]) {
 }
 
 /// The state of an instance at the log index `applied`, computed from its `changes`.
-fn due(changes: &[(u64, Standing)], applied: u64) -> Option<Standing> {
+fn due(changes: &[(u64, InstanceState)], applied: u64) -> Option<InstanceState> {
     changes.iter().rev().find(|(index, _)| *index <= applied).map(|(_, there)| *there)
 }
 

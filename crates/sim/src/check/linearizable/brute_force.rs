@@ -1,8 +1,8 @@
 //! A brute-force linearizability checker that tries every order of a history. It is simple enough to trust, but works only for a few
 //! operations. Tests compare `search.rs` with it.
 
-use crate::check::linearizable::history::{Answer, History, Operation};
-use crate::check::linearizable::reference::{Objects, tells};
+use crate::check::linearizable::history::{Output, History, Operation};
+use crate::check::linearizable::reference::{Objects, is_consistent};
 
 /// Whether some order of all operations explains every answer.
 pub fn is_linearizable(history: &History) -> bool {
@@ -12,20 +12,20 @@ pub fn is_linearizable(history: &History) -> bool {
 
 /// Whether some order of the `waiting` operations explains their answers, starting from `objects`. Unanswered operations may be left out.
 fn some_order(objects: &Objects, waiting: &[&Operation]) -> bool {
-    if waiting.iter().all(|operation| operation.answered.is_none()) {
+    if waiting.iter().all(|operation| operation.completion.is_none()) {
         return true;
     }
     waiting.iter().enumerate().any(|(place, next)| {
         let comes_too_late = waiting
             .iter()
-            .any(|other| other.answered.as_ref().is_some_and(|answered| answered.at < next.called_at));
+            .any(|other| other.completion.as_ref().is_some_and(|completion| completion.at < next.called_at));
         if comes_too_late {
             return false;
         }
         let mut after = objects.clone();
-        let explained = match next.answered.as_ref().map(|answered| &answered.answer) {
-            Some(Answer::Refused) => true,
-            Some(seen) => tells(&after.perform(next.object, next.call), next.call, seen),
+        let explained = match next.completion.as_ref().map(|completion| &completion.output) {
+            Some(Output::Refused) => true,
+            Some(seen) => is_consistent(&after.perform(next.object, next.call), next.call, seen),
             None => {
                 after.perform(next.object, next.call);
                 true

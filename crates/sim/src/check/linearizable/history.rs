@@ -26,16 +26,16 @@ pub struct Operation {
     /// The logical time of the call: its position among all calls and answers.
     pub called_at: u64,
     /// The answer and its time; `None` if the outcome is unknown.
-    pub answered: Option<Answered>,
+    pub completion: Option<Completion>,
 }
 
 /// The answer to a client's operation, and the logical time at which the client received it.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub struct Answered {
+pub struct Completion {
     /// The logical time of the answer: its position among all calls and answers.
     pub at: u64,
     /// The answer that the client received.
-    pub answer: Answer,
+    pub output: Output,
 }
 
 /// Identifies an object on which clients operate. Objects are independent, so each is checked separately.
@@ -106,7 +106,7 @@ pub enum Phase {
 
 /// The state and the revision of an instance.
 #[derive(Copy, Clone, PartialEq, Eq, PartialOrd, Ord, Debug)]
-pub struct Standing {
+pub struct InstanceState {
     /// The state of the instance.
     pub phase: Phase,
     /// The number of transitions of the instance, including its creation.
@@ -115,7 +115,7 @@ pub struct Standing {
 
 /// The answer that a client received for a call.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub enum Answer {
+pub enum Output {
     /// The call was refused before it reached the object, so it had no effect.
     Refused,
     /// The call succeeded, but the client received no value.
@@ -125,11 +125,11 @@ pub enum Answer {
     /// The values of a list.
     Values(Vec<u64>),
     /// The instance was created or made a transition. Holds its new state and revision.
-    Moved(Standing),
+    Moved(InstanceState),
     /// The machine rejected the call. Holds the state and revision of the instance, if it exists.
-    Rejected(Option<Standing>),
+    Rejected(Option<InstanceState>),
     /// The result of a read: the state and revision of the instance, if it exists.
-    Standing(Option<Standing>),
+    InstanceState(Option<InstanceState>),
 }
 
 impl History {
@@ -141,17 +141,17 @@ impl History {
         let called_at = self.tick();
         let before = self.open.insert(process, self.operations.len());
         assert!(before.is_none(), "process {process} has one operation open at a time");
-        self.operations.push(Operation { process, object, call, called_at, answered: None });
+        self.operations.push(Operation { process, object, call, called_at, completion: None });
     }
 
     /// The open operation of a process is answered.
     ///
     /// # Panics
     /// If the process has no open operation.
-    pub fn answer(&mut self, process: u64, answer: Answer) {
+    pub fn complete(&mut self, process: u64, output: Output) {
         let at = self.tick();
         let place = self.open.remove(&process).expect("a process is answered while it has an operation open");
-        self.operations[place].answered = Some(Answered { at, answer });
+        self.operations[place].completion = Some(Completion { at, output });
     }
 
     /// Records that `process` stops waiting for its open operation, whose outcome stays unknown. The process may then begin another operation.
@@ -172,9 +172,9 @@ impl History {
     ///
     /// # Panics
     /// If the operation at position `place` has no answer.
-    pub fn forge(&mut self, place: usize, answer: Answer) {
-        let answered = self.operations[place].answered.as_mut().expect("an answer is there to be forged");
-        answered.answer = answer;
+    pub fn forge(&mut self, place: usize, output: Output) {
+        let completion = self.operations[place].completion.as_mut().expect("an answer is there to be forged");
+        completion.output = output;
     }
 
     /// Whether this process has an operation open.

@@ -1,6 +1,6 @@
 //! The sequential model of each object for the linearizability search: a compact state that is cheap to copy and compare, and its transitions.
 
-use crate::check::linearizable::history::{Answer, Call, Event, Kind, Phase, Standing};
+use crate::check::linearizable::history::{Output, Call, Event, Kind, Phase, InstanceState};
 use crate::rng::{HASH_START, hash_word};
 
 /// The state of one register, counter, list or instance in the model that the linearizability checker uses.
@@ -11,7 +11,7 @@ pub enum State {
     /// A list: its length and the hash of its values.
     List(u64, Fingerprint),
     /// An instance of a declared machine: its state and revision, or `None` if the instance does not exist yet.
-    Instance(Option<Standing>),
+    Instance(Option<InstanceState>),
 }
 
 /// A hash of the values of a list. With 128 bits, accidental collisions are negligible.
@@ -36,29 +36,29 @@ impl State {
         }
     }
 
-    /// Applies `call` to this state and returns the next state. Returns `None` if the call cannot produce `answer` here, which is
-    /// always the case for [`Answer::Refused`]. If `answer` is `None`, any result is accepted.
+    /// Applies `call` to this state and returns the next state. Returns `None` if the call cannot produce `output` here, which is
+    /// always the case for [`Output::Refused`]. If `output` is `None`, any result is accepted.
     #[must_use]
-    pub fn step(self, call: Call, answer: Option<&Answer>) -> Option<State> {
+    pub fn step(self, call: Call, output: Option<&Output>) -> Option<State> {
         match (self, call) {
-            (State::Number(now), Call::Read) => admit(State::Number(now), answer, Some(now)),
-            (State::Number(_), Call::Write(value)) => admit(State::Number(value), answer, None),
+            (State::Number(now), Call::Read) => admit(State::Number(now), output, Some(now)),
+            (State::Number(_), Call::Write(value)) => admit(State::Number(value), output, None),
             (State::Number(now), Call::Add(amount)) => {
                 let sum = now.wrapping_add(amount);
-                admit(State::Number(sum), answer, Some(sum))
+                admit(State::Number(sum), output, Some(sum))
             }
             (State::List(len, values), Call::Append(value)) => {
-                admit(State::List(len + 1, values.with(value)), answer, Some(len))
+                admit(State::List(len + 1, values.with(value)), output, Some(len))
             }
-            (State::List(len, values), Call::Read) => match answer {
-                Some(Answer::Values(seen)) => {
+            (State::List(len, values), Call::Read) => match output {
+                Some(Output::Values(seen)) => {
                     let same = seen.len() as u64 == len
                         && seen.iter().fold(Fingerprint::EMPTY, |print, value| print.with(*value)) == values;
                     same.then_some(self)
                 }
                 other => admit(self, other, Some(len)),
             },
-            (State::Instance(standing), call) => step_instance(standing, call, answer),
+            (State::Instance(instance), call) => step_instance(instance, call, output),
             (State::Number(_) | State::List(..), _) => None,
         }
     }
@@ -66,33 +66,33 @@ impl State {
 
 /// Returns `Some(next)` if the answer that a client received agrees with the model. A missing answer and `Done` always agree. A numeric answer must
 /// equal `number`, the result that the model expects.
-fn admit(next: State, answer: Option<&Answer>, number: Option<u64>) -> Option<State> {
-    let admitted = match answer {
-        None | Some(Answer::Done) => true,
-        Some(Answer::Number(seen)) => number == Some(*seen),
+fn admit(next: State, output: Option<&Output>, number: Option<u64>) -> Option<State> {
+    let admitted = match output {
+        None | Some(Output::Done) => true,
+        Some(Output::Number(seen)) => number == Some(*seen),
         Some(_) => false,
     };
     admitted.then_some(next)
 }
 
-fn step_instance(standing: Option<Standing>, call: Call, answer: Option<&Answer>) -> Option<State> {
-    let moved = match (standing, call) {
-        (None, Call::Create) => Some(Standing { phase: Phase::Init, revision: 1 }),
+fn step_instance(instance: Option<InstanceState>, call: Call, output: Option<&Output>) -> Option<State> {
+    let moved = match (instance, call) {
+        (None, Call::Create) => Some(InstanceState { phase: Phase::Init, revision: 1 }),
         (Some(now), Call::Propose { event, revision })
             if revision.is_none_or(|seen| seen == now.revision) =>
         {
-            now.phase.after(event).map(|phase| Standing { phase, revision: now.revision + 1 })
+            now.phase.after(event).map(|phase| InstanceState { phase, revision: now.revision + 1 })
         }
         (None | Some(_), Call::Read | Call::Create | Call::Propose { .. }) => None,
         (None | Some(_), Call::Write(_) | Call::Append(_) | Call::Add(_)) => return None,
     };
     let due = match (moved, call) {
-        (Some(moved), _) => Answer::Moved(moved),
-        (None, Call::Read) => Answer::Standing(standing),
-        (None, _) => Answer::Rejected(standing),
+        (Some(moved), _) => Output::Moved(moved),
+        (None, Call::Read) => Output::InstanceState(instance),
+        (None, _) => Output::Rejected(instance),
     };
-    let next = State::Instance(moved.or(standing));
-    answer.is_none_or(|answer| *answer == due).then_some(next)
+    let next = State::Instance(moved.or(instance));
+    output.is_none_or(|output| *output == due).then_some(next)
 }
 
 impl Phase {

@@ -3,13 +3,13 @@
 
 use std::collections::BTreeMap;
 
-use crate::check::linearizable::history::{Answer, Call, Event, History, Kind, Object, Phase, Standing};
+use crate::check::linearizable::history::{Output, Call, Event, History, Kind, Object, Phase, InstanceState};
 use crate::check::linearizable::reference::Objects;
 use crate::rng::Rng;
 
 /// The parameters for generating a random history of client operations.
 #[derive(Copy, Clone, PartialEq, Eq, Debug)]
-pub struct Shape {
+pub struct HistoryShape {
     /// The number of operations in the history.
     pub operations: u64,
     /// How many clients, at least 1; each has one operation open at a time.
@@ -24,55 +24,55 @@ pub struct Shape {
 }
 
 /// A call whose client has not received the answer yet.
-struct Underway {
+struct OpenCall {
     object: Object,
     call: Call,
     /// The answer, once the call was carried out.
-    answer: Option<Answer>,
+    output: Option<Output>,
 }
 
 /// Generates a random history that is linearizable by construction.
 ///
 /// # Panics
 /// If there is no client or no object.
-pub fn honest(rng: &mut Rng, shape: Shape) -> History {
+pub fn valid(rng: &mut Rng, shape: HistoryShape) -> History {
     let mut history = History::default();
     let mut objects = Objects::default();
-    let mut underway: BTreeMap<u64, Underway> = BTreeMap::new();
+    let mut open: BTreeMap<u64, OpenCall> = BTreeMap::new();
     // Calls that their clients gave up, but that may still be executed later.
     let mut late: Vec<(Object, Call)> = Vec::new();
     let mut called = 0;
-    while called < shape.operations || !underway.is_empty() {
+    while called < shape.operations || !open.is_empty() {
         if !late.is_empty() && rng.chance(50) {
             let (object, call) = late.swap_remove(below(rng, late.len()));
             objects.perform(object, call);
         }
         let process = rng.below(shape.clients);
-        match underway.remove(&process) {
+        match open.remove(&process) {
             None if called < shape.operations => {
                 called += 1;
                 let object = draw_object(rng, shape.objects);
                 let call = draw_call(rng, object.kind, called);
                 history.call(process, object, call);
-                underway.insert(process, Underway { object, call, answer: None });
+                open.insert(process, OpenCall { object, call, output: None });
             }
             None => {}
-            Some(Underway { object, call, answer: None }) if rng.chance(shape.unknown_per_mille) => {
+            Some(OpenCall { object, call, output: None }) if rng.chance(shape.unknown_per_mille) => {
                 history.give_up(process);
                 if rng.chance(500) {
                     late.push((object, call));
                 }
             }
-            Some(Underway { answer: None, .. }) if rng.chance(shape.refused_per_mille) => {
-                history.answer(process, Answer::Refused);
+            Some(OpenCall { output: None, .. }) if rng.chance(shape.refused_per_mille) => {
+                history.complete(process, Output::Refused);
             }
-            Some(Underway { object, call, answer: None }) => {
-                let answer = objects.perform(object, call);
-                underway.insert(process, Underway { object, call, answer: Some(answer) });
+            Some(OpenCall { object, call, output: None }) => {
+                let output = objects.perform(object, call);
+                open.insert(process, OpenCall { object, call, output: Some(output) });
             }
-            Some(Underway { answer: Some(answer), .. }) => {
-                let answer = tell_less(rng, answer);
-                history.answer(process, answer);
+            Some(OpenCall { output: Some(output), .. }) => {
+                let output = drop_detail(rng, output);
+                history.complete(process, output);
             }
         }
     }
@@ -81,29 +81,29 @@ pub fn honest(rng: &mut Rng, shape: Shape) -> History {
 
 /// Falsifies one random answer in `history`. Returns `false` if there is no answer. The changed history may still be linearizable.
 pub fn forge(rng: &mut Rng, history: &mut History) -> bool {
-    let is_answered = |place: &usize| history.operations()[*place].answered.is_some();
-    let answered: Vec<usize> = (0..history.operations().len()).filter(is_answered).collect();
-    let Some(place) = rng.pick(&answered) else { return false };
+    let is_answered = |place: &usize| history.operations()[*place].completion.is_some();
+    let completion: Vec<usize> = (0..history.operations().len()).filter(is_answered).collect();
+    let Some(place) = rng.pick(&completion) else { return false };
     let operation = &history.operations()[*place];
-    let answer = operation.answered.as_ref().map(|answered| answered.answer.clone());
-    let forged = match answer.expect("only answered operations were listed") {
-        Answer::Refused | Answer::Done => Answer::Refused,
-        Answer::Number(number) if rng.chance(500) => Answer::Number(number.saturating_sub(1)),
-        Answer::Number(number) => Answer::Number(number + 1),
-        Answer::Values(mut values) => {
+    let output = operation.completion.as_ref().map(|completion| completion.output.clone());
+    let forged = match output.expect("only answered operations were listed") {
+        Output::Refused | Output::Done => Output::Refused,
+        Output::Number(number) if rng.chance(500) => Output::Number(number.saturating_sub(1)),
+        Output::Number(number) => Output::Number(number + 1),
+        Output::Values(mut values) => {
             if values.len() > 1 && rng.chance(500) {
                 values.swap(0, 1);
             } else if values.pop().is_none() {
                 values.push(1);
             }
-            Answer::Values(values)
+            Output::Values(values)
         }
-        Answer::Moved(standing) => Answer::Rejected(Some(standing)),
-        Answer::Rejected(standing) => {
-            Answer::Moved(standing.unwrap_or(Standing { phase: Phase::Init, revision: 1 }))
+        Output::Moved(instance) => Output::Rejected(Some(instance)),
+        Output::Rejected(instance) => {
+            Output::Moved(instance.unwrap_or(InstanceState { phase: Phase::Init, revision: 1 }))
         }
-        Answer::Standing(standing) => Answer::Standing(
-            standing.map(|standing| Standing { revision: standing.revision.saturating_sub(1), ..standing }),
+        Output::InstanceState(instance) => Output::InstanceState(
+            instance.map(|instance| InstanceState { revision: instance.revision.saturating_sub(1), ..instance }),
         ),
     };
     history.forge(*place, forged);
@@ -134,17 +134,17 @@ fn draw_call(rng: &mut Rng, kind: Kind, unique: u64) -> Call {
 }
 
 /// Sometimes removes detail from an answer: a number becomes `Done`, and a list becomes its length.
-fn tell_less(rng: &mut Rng, answer: Answer) -> Answer {
+fn drop_detail(rng: &mut Rng, output: Output) -> Output {
     let (says_little, says_len) = (rng.chance(200), rng.chance(300));
-    if matches!(answer, Answer::Number(_)) && says_little {
-        return Answer::Done;
+    if matches!(output, Output::Number(_)) && says_little {
+        return Output::Done;
     }
-    if let Answer::Values(values) = &answer
+    if let Output::Values(values) = &output
         && says_len
     {
-        return Answer::Number(values.len() as u64);
+        return Output::Number(values.len() as u64);
     }
-    answer
+    output
 }
 
 fn below(rng: &mut Rng, len: usize) -> usize {

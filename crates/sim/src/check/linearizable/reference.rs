@@ -3,19 +3,19 @@
 
 use std::collections::BTreeMap;
 
-use crate::check::linearizable::history::{Answer, Call, Event, Kind, Object, Phase, Standing};
+use crate::check::linearizable::history::{Output, Call, Event, Kind, Object, Phase, InstanceState};
 
 /// The current values of the registers, lists, counters and instances in a linearizability test. This is a single copy, without replication.
 #[derive(Clone, Debug, Default)]
 pub struct Objects {
     numbers: BTreeMap<Object, u64>,
     lists: BTreeMap<Object, Vec<u64>>,
-    instances: BTreeMap<Object, Standing>,
+    instances: BTreeMap<Object, InstanceState>,
 }
 
 impl Objects {
     /// Executes `call` on `object` and returns the full answer. For example, a read of a list returns all its values, not only its length.
-    pub fn perform(&mut self, object: Object, call: Call) -> Answer {
+    pub fn perform(&mut self, object: Object, call: Call) -> Output {
         match object.kind {
             Kind::Register | Kind::Counter => self.perform_number(object, call),
             Kind::List => self.perform_list(object, call),
@@ -23,38 +23,38 @@ impl Objects {
         }
     }
 
-    fn perform_number(&mut self, object: Object, call: Call) -> Answer {
+    fn perform_number(&mut self, object: Object, call: Call) -> Output {
         let number = self.numbers.entry(object).or_default();
         match call {
-            Call::Read => Answer::Number(*number),
+            Call::Read => Output::Number(*number),
             Call::Write(value) => {
                 *number = value;
-                Answer::Done
+                Output::Done
             }
             Call::Add(amount) => {
                 *number = number.wrapping_add(amount);
-                Answer::Number(*number)
+                Output::Number(*number)
             }
-            Call::Append(_) | Call::Create | Call::Propose { .. } => Answer::Refused,
+            Call::Append(_) | Call::Create | Call::Propose { .. } => Output::Refused,
         }
     }
 
-    fn perform_list(&mut self, object: Object, call: Call) -> Answer {
+    fn perform_list(&mut self, object: Object, call: Call) -> Output {
         let list = self.lists.entry(object).or_default();
         match call {
-            Call::Read => Answer::Values(list.clone()),
+            Call::Read => Output::Values(list.clone()),
             Call::Append(value) => {
                 list.push(value);
-                Answer::Number(list.len() as u64 - 1)
+                Output::Number(list.len() as u64 - 1)
             }
-            Call::Write(_) | Call::Add(_) | Call::Create | Call::Propose { .. } => Answer::Refused,
+            Call::Write(_) | Call::Add(_) | Call::Create | Call::Propose { .. } => Output::Refused,
         }
     }
 
-    fn perform_instance(&mut self, object: Object, call: Call) -> Answer {
+    fn perform_instance(&mut self, object: Object, call: Call) -> Output {
         let now = self.instances.get(&object).copied();
         let phase = match (now, call) {
-            (_, Call::Read) => return Answer::Standing(now),
+            (_, Call::Read) => return Output::InstanceState(now),
             (None, Call::Create) => Phase::Init,
             (Some(now), Call::Propose { event, revision }) => {
                 let expected = revision.unwrap_or(now.revision);
@@ -62,24 +62,24 @@ impl Objects {
                     (Phase::Init, Event::Start) if expected == now.revision => Phase::Running,
                     (Phase::Running, Event::Stop) if expected == now.revision => Phase::Stopped,
                     (Phase::Stopped, Event::Reset) if expected == now.revision => Phase::Init,
-                    (Phase::Init | Phase::Running | Phase::Stopped, _) => return Answer::Rejected(Some(now)),
+                    (Phase::Init | Phase::Running | Phase::Stopped, _) => return Output::Rejected(Some(now)),
                 }
             }
-            (Some(_), Call::Create) | (None, Call::Propose { .. }) => return Answer::Rejected(now),
-            (_, Call::Write(_) | Call::Append(_) | Call::Add(_)) => return Answer::Refused,
+            (Some(_), Call::Create) | (None, Call::Propose { .. }) => return Output::Rejected(now),
+            (_, Call::Write(_) | Call::Append(_) | Call::Add(_)) => return Output::Refused,
         };
-        let moved = Standing { phase, revision: now.map_or(1, |now| now.revision + 1) };
+        let moved = InstanceState { phase, revision: now.map_or(1, |now| now.revision + 1) };
         self.instances.insert(object, moved);
-        Answer::Moved(moved)
+        Output::Moved(moved)
     }
 }
 
 /// Whether `seen`, a client's possibly less detailed answer, is consistent with the complete answer `full`.
-pub fn tells(full: &Answer, call: Call, seen: &Answer) -> bool {
+pub fn is_consistent(full: &Output, call: Call, seen: &Output) -> bool {
     match (full, seen) {
-        (Answer::Values(values), Answer::Number(len)) => *len == values.len() as u64,
-        (Answer::Number(_) | Answer::Values(_), Answer::Done) => true,
-        (Answer::Done, Answer::Done) => matches!(call, Call::Write(_)),
+        (Output::Values(values), Output::Number(len)) => *len == values.len() as u64,
+        (Output::Number(_) | Output::Values(_), Output::Done) => true,
+        (Output::Done, Output::Done) => matches!(call, Call::Write(_)),
         (full, seen) => full == seen,
     }
 }

@@ -11,7 +11,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use crate::check::linearizable::history::{Answer, Call, History, Kind, Object, Operation, Phase};
+use crate::check::linearizable::history::{Output, Call, History, Kind, Object, Operation, Phase};
 use crate::check::linearizable::model::State;
 use crate::check::violation::Violation;
 
@@ -46,11 +46,11 @@ pub struct Effort {
 }
 
 /// Checks whether a history is linearizable. `max_steps` is the step limit for each object; if one object reaches it, the others are still checked.
-pub fn judge(history: &History, max_steps: u64) -> (Verdict, Effort) {
+pub fn check_history(history: &History, max_steps: u64) -> (Verdict, Effort) {
     let mut objects: BTreeMap<Object, Vec<&Operation>> = BTreeMap::new();
     for operation in history.operations() {
         // Skip refused operations, which must have no effect. If one had an effect, no order explains the answers of the other operations.
-        if operation.answered.as_ref().is_none_or(|answered| answered.answer != Answer::Refused) {
+        if operation.completion.as_ref().is_none_or(|completed| completed.output != Output::Refused) {
             objects.entry(operation.object).or_default().push(operation);
         }
     }
@@ -77,7 +77,7 @@ pub fn judge(history: &History, max_steps: u64) -> (Verdict, Effort) {
 /// # Errors
 /// When the history is not linearizable.
 pub fn check(history: &History, max_steps: u64) -> Result<bool, Violation> {
-    match judge(history, max_steps).0 {
+    match check_history(history, max_steps).0 {
         Verdict::Linearizable => Ok(true),
         Verdict::Undecided { .. } => Ok(false),
         Verdict::Broken { object, blocked, explained } => Err(Violation::safety(
@@ -102,7 +102,7 @@ struct Search<'a> {
     readers: BTreeMap<u64, usize>,
     /// For each revision of a `lifecycle` instance that clients saw: the instance's state, and the operation that produced it, if known.
     revisions: BTreeMap<u64, (Phase, Option<usize>)>,
-    line: Line,
+    pending: Pending,
     placed: Vec<u64>,
     tried: BTreeSet<(State, Box<[u64]>)>,
     steps: u64,
@@ -118,7 +118,7 @@ struct Frame {
 impl<'a> Search<'a> {
     fn new(object: Object, all: &[&'a Operation], max_steps: u64) -> Search<'a> {
         let (mut operations, unknown): (Vec<&Operation>, Vec<&Operation>) =
-            all.iter().partition(|operation| operation.answered.is_some());
+            all.iter().partition(|operation| operation.completion.is_some());
         let answered_len = operations.len();
         // Leave out unanswered reads: they change nothing, and have no result to check.
         operations.extend(unknown.into_iter().filter(|operation| operation.call != Call::Read));
@@ -139,7 +139,7 @@ impl<'a> Search<'a> {
             places: shown_places(&operations[..answered_len]),
             readers: BTreeMap::new(),
             revisions: shown_revisions(&operations[..answered_len]),
-            line: Line::new(&operations[..answered_len]),
+            pending: Pending::new(&operations[..answered_len]),
             placed: vec![0; operations.len().div_ceil(64)],
             operations,
             tried: BTreeSet::new(),
@@ -174,7 +174,7 @@ impl<'a> Search<'a> {
                 continue;
             }
             if longest_blocked.is_none() || frames.len() > longest {
-                (longest, longest_blocked) = (frames.len(), self.line.first_answer());
+                (longest, longest_blocked) = (frames.len(), self.pending.first_answer());
             }
             let Some(frame) = frames.pop() else {
                 let blocked = longest_blocked.expect("an object without answers is linearizable");
@@ -184,7 +184,7 @@ impl<'a> Search<'a> {
                     explained: longest as u64,
                 };
             };
-            self.take_back(frame.operation);
+            self.unplace(frame.operation);
             answered_placed -= usize::from(frame.operation < self.answered_len);
             (state, next_try) = (frame.before, frame.operation + 1);
         }
@@ -193,8 +193,8 @@ impl<'a> Search<'a> {
     /// Finds the first operation, from position `from` on, that can come next in the linearization. Returns the operation and the state after it. An
     /// operation cannot come next if it was called after the answer to an operation that is not linearized yet.
     fn candidate(&mut self, state: State, from: usize) -> Option<(usize, State)> {
-        let horizon = self.line.horizon(&self.operations);
-        let mut at = if from < self.answered_len { self.line.call_from(from) } else { None };
+        let horizon = self.pending.horizon(&self.operations);
+        let mut at = if from < self.answered_len { self.pending.call_from(from) } else { None };
         while let Some(operation) = at {
             if self.operations[operation].called_at > horizon {
                 break;
@@ -202,7 +202,7 @@ impl<'a> Search<'a> {
             if let Some(next) = self.attempt(state, operation) {
                 return Some((operation, next));
             }
-            at = self.line.call_after(operation);
+            at = self.pending.call_after(operation);
         }
         for operation in from.max(self.answered_len)..self.operations.len() {
             if self.operations[operation].called_at > horizon {
@@ -223,14 +223,14 @@ impl<'a> Search<'a> {
     /// answer, or is redundant: for example, the search has already reached the same state with the same set of operations.
     fn attempt(&mut self, state: State, operation: usize) -> Option<State> {
         self.steps += 1;
-        let Operation { call, answered, .. } = self.operations[operation];
+        let Operation { call, completion: completed, .. } = self.operations[operation];
         if let (State::List(len, _), Call::Append(value)) = (state, call)
             && (self.places.get(&len).is_some_and(|shown| shown != value)
                 || self.readers.get(&len).is_some_and(|readers| *readers > 0))
         {
             return None;
         }
-        let next = state.step(*call, answered.as_ref().map(|answered| &answered.answer))?;
+        let next = state.step(*call, completed.as_ref().map(|completed| &completed.output))?;
         if let State::Instance(Some(moved)) = next
             && next != state
             && let Some((phase, mover)) = self.revisions.get(&moved.revision)
@@ -239,7 +239,7 @@ impl<'a> Search<'a> {
             return None;
         }
         // Skip an unanswered operation that would not change the state: any valid order is also valid without it.
-        if answered.is_none() && next == state {
+        if completed.is_none() && next == state {
             return None;
         }
         let mut placed: Box<[u64]> = self.placed.as_slice().into();
@@ -257,17 +257,17 @@ impl<'a> Search<'a> {
             *self.readers.entry(len).or_default() -= 1;
         }
         if operation < self.answered_len {
-            self.line.remove(operation);
+            self.pending.remove(operation);
         }
     }
 
-    fn take_back(&mut self, operation: usize) {
+    fn unplace(&mut self, operation: usize) {
         self.placed[operation / 64] &= !(1 << (operation % 64));
         if let Some(len) = length_seen(self.operations[operation]) {
             *self.readers.entry(len).or_default() += 1;
         }
         if operation < self.answered_len {
-            self.line.put_back(operation);
+            self.pending.reinsert(operation);
         }
     }
 }
@@ -277,25 +277,25 @@ fn length_seen(operation: &Operation) -> Option<u64> {
     match (
         operation.object.kind,
         operation.call,
-        operation.answered.as_ref().map(|answered| &answered.answer),
+        operation.completion.as_ref().map(|completed| &completed.output),
     ) {
-        (Kind::List, Call::Read, Some(Answer::Number(len))) => Some(*len),
-        (Kind::List, Call::Read, Some(Answer::Values(values))) => Some(values.len() as u64),
+        (Kind::List, Call::Read, Some(Output::Number(len))) => Some(*len),
+        (Kind::List, Call::Read, Some(Output::Values(values))) => Some(values.len() as u64),
         _ => None,
     }
 }
 
 /// Reconstructs a list from the answers to its appends and reads. Returns a map from list position to value. If two answers disagree about a
 /// position, either value may be kept: the history is not linearizable anyway.
-fn shown_places(answered: &[&Operation]) -> BTreeMap<u64, u64> {
+fn shown_places(completed: &[&Operation]) -> BTreeMap<u64, u64> {
     let mut places = BTreeMap::new();
     let mut longest: &[u64] = &[];
-    for operation in answered {
-        match (operation.call, operation.answered.as_ref().map(|answered| &answered.answer)) {
-            (Call::Append(value), Some(Answer::Number(place))) => {
+    for operation in completed {
+        match (operation.call, operation.completion.as_ref().map(|completed| &completed.output)) {
+            (Call::Append(value), Some(Output::Number(place))) => {
                 places.insert(*place, value);
             }
-            (Call::Read, Some(Answer::Values(values))) if values.len() > longest.len() => longest = values,
+            (Call::Read, Some(Output::Values(values))) if values.len() > longest.len() => longest = values,
             _ => {}
         }
     }
@@ -305,15 +305,15 @@ fn shown_places(answered: &[&Operation]) -> BTreeMap<u64, u64> {
 
 /// Collects the revisions of a `lifecycle` instance from the answers to clients: the state at each revision, and the operation
 /// that produced it, if known. If two answers disagree, either may be kept, because the search then fails anyway.
-fn shown_revisions(answered: &[&Operation]) -> BTreeMap<u64, (Phase, Option<usize>)> {
+fn shown_revisions(completed: &[&Operation]) -> BTreeMap<u64, (Phase, Option<usize>)> {
     let mut revisions: BTreeMap<u64, (Phase, Option<usize>)> = BTreeMap::new();
-    for (place, operation) in answered.iter().enumerate() {
-        match operation.answered.as_ref().map(|answered| &answered.answer) {
-            Some(Answer::Moved(standing)) => {
-                revisions.insert(standing.revision, (standing.phase, Some(place)));
+    for (place, operation) in completed.iter().enumerate() {
+        match operation.completion.as_ref().map(|completed| &completed.output) {
+            Some(Output::Moved(instance)) => {
+                revisions.insert(instance.revision, (instance.phase, Some(place)));
             }
-            Some(Answer::Standing(Some(standing)) | Answer::Rejected(Some(standing))) => {
-                revisions.entry(standing.revision).or_insert((standing.phase, None));
+            Some(Output::InstanceState(Some(instance)) | Output::Rejected(Some(instance))) => {
+                revisions.entry(instance.revision).or_insert((instance.phase, None));
             }
             _ => {}
         }
@@ -323,7 +323,7 @@ fn shown_revisions(answered: &[&Operation]) -> BTreeMap<u64, (Phase, Option<usiz
 
 /// The answered operations that the search has not linearized yet, in two linked lists: by call time and by answer time. Linked
 /// lists make it cheap to remove an operation, and to reinsert it when the search backtracks.
-struct Line {
+struct Pending {
     calls: Links,
     answers: Links,
     /// The operations sorted by answer time. `rank` holds each operation's position in this list.
@@ -331,16 +331,16 @@ struct Line {
     rank: Vec<usize>,
 }
 
-impl Line {
-    fn new(answered: &[&Operation]) -> Line {
-        let mut by_answer: Vec<usize> = (0..answered.len()).collect();
-        by_answer.sort_by_key(|place| answered[*place].answered.as_ref().map(|answered| answered.at));
-        let mut rank = vec![0; answered.len()];
+impl Pending {
+    fn new(completed: &[&Operation]) -> Pending {
+        let mut by_answer: Vec<usize> = (0..completed.len()).collect();
+        by_answer.sort_by_key(|place| completed[*place].completion.as_ref().map(|completed| completed.at));
+        let mut rank = vec![0; completed.len()];
         for (place, operation) in by_answer.iter().enumerate() {
             rank[*operation] = place;
         }
-        let (calls, answers) = (Links::new(answered.len()), Links::new(answered.len()));
-        Line { calls, answers, by_answer, rank }
+        let (calls, answers) = (Links::new(completed.len()), Links::new(completed.len()));
+        Pending { calls, answers, by_answer, rank }
     }
 
     /// The operation with the earliest answer among those that are not linearized yet.
@@ -350,8 +350,8 @@ impl Line {
 
     /// The earliest answer time among the operations that are not linearized yet. An operation called after that time cannot be linearized next.
     fn horizon(&self, operations: &[&Operation]) -> u64 {
-        let first = self.first_answer().and_then(|operation| operations[operation].answered.as_ref());
-        first.map_or(u64::MAX, |answered| answered.at)
+        let first = self.first_answer().and_then(|operation| operations[operation].completion.as_ref());
+        first.map_or(u64::MAX, |completed| completed.at)
     }
 
     fn call_from(&self, operation: usize) -> Option<usize> {
@@ -367,9 +367,9 @@ impl Line {
         self.answers.remove(self.rank[operation]);
     }
 
-    fn put_back(&mut self, operation: usize) {
-        self.calls.put_back(operation);
-        self.answers.put_back(self.rank[operation]);
+    fn reinsert(&mut self, operation: usize) {
+        self.calls.reinsert(operation);
+        self.answers.reinsert(self.rank[operation]);
     }
 }
 
@@ -400,7 +400,7 @@ impl Links {
         self.previous[next] = previous;
     }
 
-    fn put_back(&mut self, number: usize) {
+    fn reinsert(&mut self, number: usize) {
         let (previous, next) = (self.previous[number + 1], self.next[number + 1]);
         self.next[previous] = number + 1;
         self.previous[next] = number + 1;

@@ -5,11 +5,11 @@ use quorate_raft::types::StartId;
 use quorate_replica::input::Input;
 use quorate_wal::{LogError, PeerIdentity};
 
-use super::Running;
-use crate::world::env::Scene;
+use super::Process;
+use crate::world::env::Env;
 use crate::world::event::Event;
 
-impl Running {
+impl Process {
     /// The cluster of the node.
     pub(crate) fn cluster(&self) -> &ClusterRecord {
         self.identity.cluster()
@@ -29,30 +29,30 @@ impl Running {
     }
 
     /// A node that has started connects to all others.
-    pub(super) fn connect(&self, scene: &mut Scene) {
-        for to in scene.nodes.clone().into_iter().filter(|to| *to != self.life.node) {
-            let delay = scene.delays.between(100, 2_000);
-            scene.after(delay, Event::Handshake { from: self.life, to });
+    pub(super) fn connect(&self, env: &mut Env) {
+        for to in env.nodes.clone().into_iter().filter(|to| *to != self.pid.node) {
+            let delay = env.delays.between(100, 2_000);
+            env.after(delay, Event::Handshake { from: self.pid, to });
         }
     }
 
     /// Performs the handshake with `other`. Returns false if the handshake must be retried.
-    pub(crate) fn connects_to(&mut self, scene: &mut Scene, other: &mut Running) -> bool {
-        let (node, peer, start) = (self.life.node, other.life.node, self.identity.start());
+    pub(crate) fn connects_to(&mut self, env: &mut Env, other: &mut Process) -> bool {
+        let (node, peer, start) = (self.pid.node, other.pid.node, self.identity.start());
         match other.identity.admit(node, self.claim(), false) {
             Ok(()) => {}
             Err(LogError::StaleStart { known, .. }) => {
-                scene.count("older start refused");
-                scene.mark(node, || {
+                env.count("older start refused");
+                env.log_node(node, || {
                     format!("is refused by {peer} as start {}: it knows start {}", start.number, known.number)
                 });
-                self.take(scene, Input::StaleStart { peer, known: known.number });
+                self.enqueue(env, Input::StaleStart { peer, known: known.number });
                 return false;
             }
             Err(LogError::IncarnationMismatch { .. }) => {
                 // The peer dials this node too, and finds the new incarnation at its address. Then the next attempt succeeds.
                 if other.identity.admit(node, self.claim(), true).is_ok() {
-                    scene.count("wiped node accepted by a peer");
+                    env.count("wiped node accepted by a peer");
                 }
                 return false;
             }
@@ -60,8 +60,8 @@ impl Running {
         }
         let welcome = self.identity.admit(peer, other.claim(), true);
         if welcome.is_ok() {
-            scene.line(node, || format!("is accepted by {peer} as start {}", start.number));
-            self.take(scene, Input::Connected { peer, start: start.number });
+            env.log(node, || format!("is accepted by {peer} as start {}", start.number));
+            self.enqueue(env, Input::Connected { peer, start: start.number });
         }
         welcome.is_ok()
     }

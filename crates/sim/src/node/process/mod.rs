@@ -29,32 +29,32 @@ use quorate_wal::{
     Identity, IncomingSnapshot, Log, LogError, Owner, PreallocatedSegment, ReadPlan, SnapshotWriter,
 };
 
-use self::rollback::Greeted;
-use crate::check::user_machine::Guests;
-use crate::check::{Seen, Violation};
+use self::rollback::RollbackMonitor;
+use crate::check::user_machine::UserMachineCheck;
+use crate::check::{NodeView, Violation};
 use crate::disk::{SimDisk, SimFile};
 use crate::node::clock::{Clock, Timer};
 use crate::node::config;
 use crate::node::levels;
 use crate::node::storage;
-use crate::runner::counters::{count_fact, describe_answer};
-use crate::workload::combined::Host;
+use crate::runner::counters::{count_fact, admin_counter};
+use crate::workload::combined::CombinedMachine;
 use crate::workload::ledger::Ledger;
 use crate::workload::request::{CLIENT_DELAY_US, Request, RequestKind, Response, ResponseKind};
-use crate::world::env::Scene;
-use crate::world::event::{Event, Fetch, Life, Work};
+use crate::world::env::Env;
+use crate::world::event::{Event, Fetch, ProcessId, Work};
 use crate::world::format;
-use crate::world::network::{Arrivals, MessageKind, Parcel};
+use crate::world::network::{Arrivals, MessageKind, Packet};
 
 /// The in-memory state of a running node. It is lost in a crash.
-pub(crate) struct Running {
-    pub(crate) life: Life,
+pub(crate) struct Process {
+    pub(crate) pid: ProcessId,
     replica: Replica,
     pub(crate) log: Log<SimDisk>,
     pub(crate) disk: SimDisk,
     /// The incarnation of this node, and the incarnations that it has recorded for its peers.
     identity: Identity<SimDisk>,
-    pub(crate) applier: Applier<Host>,
+    pub(crate) applier: Applier<CombinedMachine>,
     inbox: VecDeque<Input>,
     turn_is_due: bool,
     timer: Timer,
@@ -76,7 +76,7 @@ pub(crate) struct Running {
     /// How many of the state machine's job records have been compared with the model in `check/jobs.rs`.
     pub(crate) observed_seen: usize,
     /// How many results of the user's state machine have been compared with those on other nodes.
-    told_seen: usize,
+    records_seen: usize,
     pub(crate) snapshots: SnapshotWork,
     requests: BTreeMap<Ticket, Request>,
     /// The pending operator requests, by ticket. The value is true for a leadership transfer, and false for a membership change.
@@ -90,7 +90,7 @@ pub(crate) struct Running {
     /// Whether this process must stop, because a peer has seen a newer process with the same node id.
     is_superseded: bool,
     /// Tracks whether peers have warned the node that it runs on an older copy of its disk.
-    greeted: Greeted,
+    rollback: RollbackMonitor,
     /// The last vote that the node asked the log to write: term and candidate.
     voted: Option<(Term, NodeId)>,
 }
@@ -118,7 +118,7 @@ pub(crate) enum Stopped {
     /// The node stops because its disk failed.
     Disk,
     /// The simulator stops the node: it runs on an older copy of its disk, no peer has warned it, and it is about to give an unsafe vote.
-    Unaware,
+    UndetectedRollback,
     /// The process stops itself, because a peer has seen a newer process with the same node id.
     Superseded,
     /// The node loses power now.
@@ -128,11 +128,11 @@ pub(crate) enum Stopped {
 }
 
 /// Why a node did not start.
-pub(crate) enum NotStarted {
+pub(crate) enum StartError {
     /// The log did not open.
     Disk(LogError),
     /// The log opened, but the recovered data breaks a rule.
-    Broken(Violation),
+    Violation(Violation),
     /// The node's binary does not support the feature level of the stored data.
     Level,
 }
@@ -144,48 +144,48 @@ enum ToApply {
     Restore { last: EntryId },
 }
 
-impl Running {
+impl Process {
     /// Opens the log and starts the node from it. `incarnation` is used only if the data directory is new.
     pub(crate) fn start(
-        life: Life,
+        pid: ProcessId,
         disk: SimDisk,
         cluster: ClusterId,
         incarnation: u128,
         clock: Clock,
-        scene: &mut Scene,
-    ) -> Result<Running, NotStarted> {
-        let node = life.node;
-        let limits = &scene.profile.limits;
-        let max_level = levels::max_level(life, &scene.profile);
+        env: &mut Env,
+    ) -> Result<Process, StartError> {
+        let node = pid.node;
+        let limits = &env.profile.limits;
+        let max_level = levels::max_level(pid, &env.profile);
         let opened = storage::open_directory(&disk, Owner { cluster, node }, incarnation, limits, max_level);
         let opened = opened.map_err(|error| {
             if matches!(error, LogError::LevelTooNew(_)) {
-                NotStarted::Level
+                StartError::Level
             } else {
-                NotStarted::Disk(error)
+                StartError::Disk(error)
             }
         })?;
         let storage::Opened { log, stored, entries, identity } = opened;
-        scene.checks.on_start(node, &stored, &entries).map_err(NotStarted::Broken)?;
-        scene.mark(node, || {
+        env.checks.on_start(node, &stored, &entries).map_err(StartError::Violation)?;
+        env.log_node(node, || {
             let state = format::hard_state(stored.hard_state);
-            format!("starts life {} with {state}, last {}", life.number, stored.last)
+            format!("starts life {} with {state}, last {}", pid.number, stored.last)
         });
         let voted = stored.hard_state.vote.map(|vote| (stored.hard_state.term, vote));
-        let mut timer = Timer::start(life, clock, scene.now_us);
-        timer.set_deadline(scene, 1);
-        let invitation = scene.guests.as_ref().map(Guests::invitation);
-        let raft = Raft::new(config::core_config(life, identity.incarnation(), &scene.profile), stored);
-        let mut running = Running {
-            life,
-            replica: Replica::new(config::replica_config(life, &scene.profile), raft),
+        let mut timer = Timer::start(pid, clock, env.now_us);
+        timer.set_deadline(env, 1);
+        let factory = env.user_check.as_ref().map(UserMachineCheck::factory);
+        let raft = Raft::new(config::core_config(pid, identity.incarnation(), &env.profile), stored);
+        let mut running = Process {
+            pid,
+            replica: Replica::new(config::replica_config(pid, &env.profile), raft),
             log,
             disk,
             identity,
             applier: Applier::new(
-                Host::new(node, invitation),
+                CombinedMachine::new(node, factory),
                 max_level,
-                scene.profile.limits.tables.clone(),
+                env.profile.limits.tables.clone(),
             ),
             inbox: VecDeque::new(),
             turn_is_due: false,
@@ -200,7 +200,7 @@ impl Running {
             applier_is_busy: false,
             fingerprints_seen: 0,
             observed_seen: 0,
-            told_seen: 0,
+            records_seen: 0,
             snapshots: SnapshotWork::default(),
             requests: BTreeMap::new(),
             cluster_tickets: BTreeMap::new(),
@@ -209,16 +209,16 @@ impl Running {
             reads_checked: 0,
             status_line: String::new(),
             is_superseded: false,
-            greeted: Greeted::default(),
+            rollback: RollbackMonitor::default(),
             voted,
         };
-        running.start_from_snapshot(scene)?;
-        running.connect(scene);
+        running.start_from_snapshot(env)?;
+        running.connect(env);
         Ok(running)
     }
 
-    pub(crate) fn life(&self) -> Life {
-        self.life
+    pub(crate) fn pid(&self) -> ProcessId {
+        self.pid
     }
 
     pub(crate) fn raft(&self) -> &Raft {
@@ -236,28 +236,28 @@ impl Running {
     }
 
     /// Puts the elapsed ticks and then `input` into the inbox, and schedules a turn.
-    pub(crate) fn take(&mut self, scene: &mut Scene, input: Input) {
-        self.take_ticks(scene);
+    pub(crate) fn enqueue(&mut self, env: &mut Env, input: Input) {
+        self.take_ticks(env);
         self.inbox.push_back(input);
-        self.wake(scene);
+        self.wake(env);
     }
 
     /// Handles a timer alarm: schedules a turn if the node's deadline is reached.
-    pub(crate) fn on_alarm(&mut self, scene: &mut Scene) {
-        if self.timer.rings(scene) {
-            self.take_ticks(scene);
-            self.wake(scene);
+    pub(crate) fn on_alarm(&mut self, env: &mut Env) {
+        if self.timer.on_alarm(env) {
+            self.take_ticks(env);
+            self.wake(env);
         }
     }
 
     /// The node's clock was changed.
-    pub(crate) fn on_clock(&mut self, scene: &mut Scene, clock: Clock) {
-        self.timer.on_clock(scene, clock);
+    pub(crate) fn on_clock(&mut self, env: &mut Env, clock: Clock) {
+        self.timer.on_clock(env, clock);
     }
 
     /// Puts the elapsed ticks into the node's inbox. Consecutive ticks are merged into one input that carries their number.
-    fn take_ticks(&mut self, scene: &Scene) {
-        let elapsed = self.timer.take_ticks(scene.now_us);
+    fn take_ticks(&mut self, env: &Env) {
+        let elapsed = self.timer.take_ticks(env.now_us);
         match self.inbox.back_mut() {
             _ if elapsed == 0 => {}
             Some(Input::Tick { elapsed: waiting }) => *waiting += elapsed,
@@ -265,16 +265,16 @@ impl Running {
         }
     }
 
-    fn wake(&mut self, scene: &mut Scene) {
+    fn wake(&mut self, env: &mut Env) {
         if !self.turn_is_due {
             self.turn_is_due = true;
-            let delay = scene.delays.between(1, scene.profile.limits.max_turn_delay_us);
-            scene.after(delay, Event::Work(self.life, Work::Turn));
+            let delay = env.delays.between(1, env.profile.limits.max_turn_delay_us);
+            env.after(delay, Event::Work(self.pid, Work::Turn));
         }
     }
 
     /// Assigns a ticket to a client's request, and puts the request into the node's inbox.
-    pub(crate) fn on_request(&mut self, scene: &mut Scene, request: Request) {
+    pub(crate) fn on_request(&mut self, env: &mut Env, request: Request) {
         self.ticket_last += 1;
         let ticket = Ticket(self.ticket_last);
         let input = match &request.kind {
@@ -284,43 +284,43 @@ impl Running {
             RequestKind::Read { .. } => Input::Read { ticket },
         };
         self.requests.insert(ticket, request);
-        self.take(scene, input);
+        self.enqueue(env, input);
     }
 
     /// Assigns a ticket to an operator's request, and puts the request into the node's inbox.
-    pub(crate) fn on_cluster(&mut self, scene: &mut Scene, request: AdminRequest) {
+    pub(crate) fn on_cluster(&mut self, env: &mut Env, request: AdminRequest) {
         self.ticket_last += 1;
         let ticket = Ticket(self.ticket_last);
         let is_transfer = matches!(request, AdminRequest::Transfer { .. });
         self.cluster_tickets.insert(ticket, is_transfer);
-        self.take(scene, Input::Admin { ticket, request });
+        self.enqueue(env, Input::Admin { ticket, request });
     }
 
     /// Runs one turn: gives the queued inputs to the replica, runs the checks, and executes the effects.
-    pub(crate) fn turn(&mut self, scene: &mut Scene, now: Now) -> Result<Stopped, Violation> {
+    pub(crate) fn turn(&mut self, env: &mut Env, now: Now) -> Result<Stopped, Violation> {
         self.turn_is_due = false;
-        self.take_ticks(scene);
-        let count = self.inbox.len().min(scene.profile.limits.max_turn_inputs);
-        scene.checks.on_wall(self.life.node, now.wall_ms);
+        self.take_ticks(env);
+        let count = self.inbox.len().min(env.profile.limits.max_turn_inputs);
+        env.checks.on_wall(self.pid.node, now.wall_ms);
         self.replica.begin_turn(now);
         let mut ticks = 0;
         for input in self.inbox.drain(..count) {
             if let Input::Tick { elapsed } = &input {
                 ticks += elapsed;
             }
-            self.greeted.on_input(scene, self.replica.raft(), &input);
+            self.rollback.on_input(env, self.replica.raft(), &input);
             if let Input::Received { from, message: PeerMessage::Raft(envelope) } = &input {
-                let is_made_up =
-                    matches!(envelope.message, Message::HeartbeatResponse { round: MADE_UP_ROUND, .. });
+                let is_forged =
+                    matches!(envelope.message, Message::HeartbeatResponse { round: FORGED_ROUND, .. });
                 let raft = self.replica.raft();
                 let leads = raft.role() == Role::Leader && raft.term() == envelope.term;
-                if leads && !is_made_up {
-                    scene.checks.on_answer(self.life.node, scene.now_us, envelope);
+                if leads && !is_forged {
+                    env.checks.on_response(self.pid.node, env.now_us, envelope);
                 }
                 if let Message::HeartbeatResponse { round, rollback_id: loss, .. } = envelope.message
-                    && !is_made_up
+                    && !is_forged
                 {
-                    scene.checks.on_round_answered(self.life.node, envelope.term, *from, round, loss != 0);
+                    env.checks.on_round_response(self.pid.node, envelope.term, *from, round, loss != 0);
                 }
             }
             self.replica.step(input);
@@ -330,144 +330,144 @@ impl Running {
             .iter()
             .find_map(|effect| if let Effect::Persist(write) = effect { Some(write) } else { None });
         let raft = self.replica.raft();
-        let node = self.life.node;
+        let node = self.pid.node;
         let vote = write.and_then(|write| write.hard_state);
         let vote = vote.and_then(|state| Some((state.term, state.vote?)));
         if let Some((term, candidate)) = vote
             && self.voted.replace((term, candidate)) != vote
-            && scene.checks.breaks_promise(node, term, candidate)
-            && self.greeted.is_unaware(scene, raft, (term, candidate))?
+            && env.checks.breaks_promise(node, term, candidate)
+            && self.rollback.is_undetected(env, raft, (term, candidate))?
         {
-            return Ok(Stopped::Unaware);
+            return Ok(Stopped::UndetectedRollback);
         }
-        let seen = Seen {
+        let seen = NodeView {
             node,
             term: raft.term(),
             leads: raft.role() == Role::Leader,
             commit: raft.commit_index(),
             paused: raft.is_paused(),
         };
-        scene.checks.on_turn(seen, write)?;
-        self.greeted.check_noticed(scene, raft)?;
-        scene.checks.on_ticks(seen, ticks, scene.profile.limits.election_timeout_ticks)?;
-        self.check_budgets(scene)?;
+        env.checks.on_turn(seen, write)?;
+        self.rollback.check_noticed(env, raft)?;
+        env.checks.on_ticks(seen, ticks, env.profile.limits.election_timeout_ticks)?;
+        self.check_budgets(env)?;
         let reads_by_round = self.replica.metrics().reads_by_round;
         if reads_by_round > self.reads_checked {
             self.reads_checked = reads_by_round;
-            scene.checks.on_reads_by_round(node)?;
+            env.checks.on_reads_by_round(node)?;
         }
-        self.count_reads(scene);
-        self.trace_turn(scene);
+        self.count_reads(env);
+        self.trace_turn(env);
         for effect in effects {
-            self.carry_out(scene, effect)?;
+            self.execute(env, effect)?;
         }
         if !self.inbox.is_empty() {
             self.turn_is_due = true;
-            scene.after(1, Event::Work(self.life, Work::Turn));
+            env.after(1, Event::Work(self.pid, Work::Turn));
         }
-        self.timer.set_deadline(scene, self.replica.next_deadline_ticks());
+        self.timer.set_deadline(env, self.replica.next_deadline_ticks());
         Ok(if self.is_superseded { Stopped::Superseded } else { Stopped::No })
     }
 
     /// Checks the memory budgets of the node, and counts those that are full.
-    fn check_budgets(&self, scene: &mut Scene) -> Result<(), Violation> {
-        for name in scene.checks.budgets.on_turn(&self.replica, &scene.profile.limits)? {
-            scene.count(name);
+    fn check_budgets(&self, env: &mut Env) -> Result<(), Violation> {
+        for name in env.checks.budgets.on_turn(&self.replica, &env.profile.limits)? {
+            env.count(name);
         }
         Ok(())
     }
 
     /// In runs with leases, counts whether reads were confirmed by the lease or by a heartbeat round.
-    fn count_reads(&mut self, scene: &mut Scene) {
+    fn count_reads(&mut self, env: &mut Env) {
         let metrics = self.replica.metrics();
         let reads = (metrics.reads_by_lease, metrics.reads_by_round);
-        if reads == self.reads_counted || scene.profile.limits.leases.drift_percent == 0 {
+        if reads == self.reads_counted || env.profile.limits.leases.drift_percent == 0 {
             return;
         }
         let name =
             if reads.0 > self.reads_counted.0 { "lease: read" } else { "lease: none, read by a round" };
-        scene.count(name);
+        env.count(name);
         self.reads_counted = reads;
     }
 
     /// Adds the node's status line to the trace if the status has changed.
-    fn trace_turn(&mut self, scene: &mut Scene) {
-        if scene.trace.is_on() {
+    fn trace_turn(&mut self, env: &mut Env) {
+        if env.trace.is_on() {
             let line = self.replica.raft().status().to_string();
             if line != self.status_line {
-                scene.line("", || line.clone());
-                let (now_us, node) = (scene.now_us, self.life.node);
+                env.log("", || line.clone());
+                let (now_us, node) = (env.now_us, self.pid.node);
                 // Remove the first word of the status line: it is the node's name.
                 let state = line.split_once(' ').map_or(line.as_str(), |(_, state)| state);
-                scene.trace.draw(|diagram| diagram.node(now_us, node, state.to_owned()));
+                env.trace.draw(|diagram| diagram.node(now_us, node, state.to_owned()));
                 self.status_line = line;
             }
         }
     }
 
-    fn carry_out(&mut self, scene: &mut Scene, effect: Effect) -> Result<(), Violation> {
-        let node = self.life.node;
+    fn execute(&mut self, env: &mut Env, effect: Effect) -> Result<(), Violation> {
+        let node = self.pid.node;
         match effect {
-            Effect::Send { to, message } => self.send(scene, to, &message)?,
+            Effect::Send { to, message } => self.send(env, to, &message)?,
             Effect::Persist(write) => {
-                scene.mark(node, || format::write(&write));
+                env.log_node(node, || format::write(&write));
                 self.refuses &= !write.after_disk_full;
                 if self.refuses {
                     // The core issued this write before it learned that the disk is full, so the write is dropped.
-                    scene.checks.on_no_room(node, write.number);
+                    env.checks.on_disk_full(node, write.number);
                 } else {
                     self.writes.push_back(write);
-                    self.wake_log(scene);
+                    self.wake_log(env);
                 }
             }
-            Effect::Apply(batch) => self.hand_to_applier(scene, ToApply::Batch(batch)),
+            Effect::Apply(batch) => self.hand_to_applier(env, ToApply::Batch(batch)),
             Effect::Read { ticket, index, time_ms } => {
-                scene.checks.on_read(node, index, time_ms)?;
-                scene.line(node, || format!("may serve a read at {index}"));
-                self.hand_to_applier(scene, ToApply::Read { ticket });
+                env.checks.on_read(node, index, time_ms)?;
+                env.log(node, || format!("may serve a read at {index}"));
+                self.hand_to_applier(env, ToApply::Read { ticket });
             }
             Effect::Fetch { purpose, from, through, max_bytes } => {
-                scene.count("entries read back from the log");
+                env.count("entries read back from the log");
                 let wanted = Fetch { purpose, from, through, max_bytes };
-                scene.after(50, Event::Work(self.life, Work::FetchPlan(wanted)));
+                env.after(50, Event::Work(self.pid, Work::FetchPlan(wanted)));
             }
-            Effect::TakeSnapshot { term } => self.hand_to_applier(scene, ToApply::TakeSnapshot { term }),
-            Effect::Restore { last } => self.hand_to_applier(scene, ToApply::Restore { last }),
+            Effect::TakeSnapshot { term } => self.hand_to_applier(env, ToApply::TakeSnapshot { term }),
+            Effect::Restore { last } => self.hand_to_applier(env, ToApply::Restore { last }),
             Effect::Compact { through, keep } => {
-                let delay = scene.delays.between(10, 2_000);
-                scene.after(delay, Event::Work(self.life, Work::Compact { through, keep }));
+                let delay = env.delays.between(10, 2_000);
+                env.after(delay, Event::Work(self.pid, Work::Compact { through, keep }));
             }
             Effect::ReadChunk { to, last, chunk } => {
-                let delay = scene.delays.between(20, 500);
-                scene.after(delay, Event::Work(self.life, Work::ReadChunk { to, last, chunk }));
+                let delay = env.delays.between(20, 500);
+                env.after(delay, Event::Work(self.pid, Work::ReadChunk { to, last, chunk }));
             }
-            Effect::StoreChunk { chunk, bytes } => self.store_chunk(scene, Some((chunk, bytes))),
-            Effect::DiscardSnapshot => self.store_chunk(scene, None),
+            Effect::StoreChunk { chunk, bytes } => self.store_chunk(env, Some((chunk, bytes))),
+            Effect::DiscardSnapshot => self.store_chunk(env, None),
             Effect::Respond { ticket, response: answered } => {
-                self.respond(scene, ticket, ResponseKind::Proposed(answered.outcome));
+                self.respond(env, ticket, ResponseKind::Proposed(answered.outcome));
             }
-            Effect::RejectRead { ticket, .. } => self.respond(scene, ticket, ResponseKind::Refused),
+            Effect::RejectRead { ticket, .. } => self.respond(env, ticket, ResponseKind::Refused),
             Effect::Diverged(Divergence { index, from, outvoted }) => {
-                self.note_difference(scene, index, &from, outvoted)?;
+                self.note_difference(env, index, &from, outvoted)?;
             }
             Effect::RespondAdmin { ticket, result } => {
                 let is_transfer = self.cluster_tickets.remove(&ticket);
                 let is_transfer = is_transfer.expect("each ticket is answered exactly once");
-                scene.line(node, || format!("{ticket:?}: {result:?}"));
-                scene.count(describe_answer(is_transfer, &result));
+                env.log(node, || format!("{ticket:?}: {result:?}"));
+                env.count(admin_counter(is_transfer, &result));
             }
             Effect::RaiseStartNumber { known } => {
                 // Reconnect with a start number above the number that the peer knows. If storing it fails, the peer will refuse the node again.
-                if self.identity.raise_start_above(known, scene.delays.next_u64()).is_ok() {
-                    self.connect(scene);
+                if self.identity.raise_start_above(known, env.delays.next_u64()).is_ok() {
+                    self.connect(env);
                 }
             }
             Effect::Superseded { by } => {
-                scene.mark(node, || format!("stops: {by} knows a newer process"));
+                env.log_node(node, || format!("stops: {by} knows a newer process"));
                 self.is_superseded = true;
             }
             Effect::Traced(_) => {}
-            Effect::RaftEvent(fact) => self.note_fact(scene, &fact)?,
+            Effect::RaftEvent(fact) => self.note_fact(env, &fact)?,
         }
         Ok(())
     }
@@ -475,210 +475,210 @@ impl Running {
     /// Handles a node's report that its state hash differs from those of the peers `from`. That is a violation, unless an attacker forged the hash.
     fn note_difference(
         &self,
-        scene: &mut Scene,
+        env: &mut Env,
         index: Index,
         from: &[NodeId],
         outvoted: bool,
     ) -> Result<(), Violation> {
         // A forged state hash must not convince the node that its own state is wrong (`outvoted`), unless the cluster has only one voter.
-        let is_bearable = !outvoted || self.replica.raft().membership().voters.len() == 1;
-        if is_bearable && from.iter().all(|peer| scene.hostile == Some(*peer)) {
-            scene.count("hostile: forged state marks");
+        let is_tolerable = !outvoted || self.replica.raft().membership().voters.len() == 1;
+        if is_tolerable && from.iter().all(|peer| env.impersonated == Some(*peer)) {
+            env.count("hostile: forged state marks");
             return Ok(());
         }
-        let what = format!("{} differs at {index} from {from:?}, outvoted: {outvoted}", self.life.node);
+        let what = format!("{} differs at {index} from {from:?}, outvoted: {outvoted}", self.pid.node);
         Err(Violation::safety("all state machines do the same with the same entries", what))
     }
 
-    fn note_fact(&self, scene: &mut Scene, fact: &RaftEvent) -> Result<(), Violation> {
-        let node = self.life.node;
+    fn note_fact(&self, env: &mut Env, fact: &RaftEvent) -> Result<(), Violation> {
+        let node = self.pid.node;
         if let RaftEvent::InvalidMessage { from, reason } = fact
             // A node must never reject a peer's message as invalid, unless a simulated attacker forges messages in the name of either node. The
             // attacker can send invalid messages, and can cause responses to requests that the real node never sent.
-            && scene.hostile.is_none_or(|hostile| hostile != *from && hostile != node)
+            && env.impersonated.is_none_or(|impersonated| impersonated != *from && impersonated != node)
         {
             let what = format!("{node} refuses a message of {from}: {reason}");
             return Err(Violation::safety("no message of a correct node is refused", what));
         }
-        if scene.profile.calm && matches!(fact, RaftEvent::VoteWithheld { from, .. } if *from == node) {
+        if env.profile.calm && matches!(fact, RaftEvent::VoteWithheld { from, .. } if *from == node) {
             let what = format!("{node} was asked to take over and may not vote yet");
             return Err(Violation::liveness("a successor may vote", what));
         }
         if let RaftEvent::Rejoined { .. } = fact {
-            self.connect(scene);
+            self.connect(env);
         }
-        count_fact(scene, fact);
-        scene.line(node, || format!("{fact:?}"));
+        count_fact(env, fact);
+        env.log(node, || format!("{fact:?}"));
         Ok(())
     }
 
     /// Looks up the positions of the wanted entries in the log. The entries are read in a later event, while writes continue.
-    pub(crate) fn plan(&mut self, scene: &mut Scene, wanted: Fetch) -> Stopped {
+    pub(crate) fn plan(&mut self, env: &mut Env, wanted: Fetch) -> Stopped {
         let Fetch { purpose, from, through, max_bytes } = wanted;
         match self.log.plan(from, through, max_bytes) {
             Some(plan) => {
-                let delay = scene.delays.between(50, 2_000);
-                scene.after(delay, Event::Work(self.life, Work::FetchRead { purpose, plan: Box::new(plan) }));
+                let delay = env.delays.between(50, 2_000);
+                env.after(delay, Event::Work(self.pid, Work::FetchRead { purpose, plan: Box::new(plan) }));
             }
             // The wanted entries have been compacted.
             None if from <= self.log.base().index => {
-                self.take(scene, Input::Fetched { purpose, entries: Vec::new() });
+                self.enqueue(env, Input::Fetched { purpose, entries: Vec::new() });
             }
             // The wanted entries are not written yet: retry later.
-            None => scene.after(1_000, Event::Work(self.life, Work::FetchPlan(wanted))),
+            None => env.after(1_000, Event::Work(self.pid, Work::FetchPlan(wanted))),
         }
         Stopped::No
     }
 
     /// Reads the log entries that `plan` lists from the disk, and gives them to the replica.
-    pub(crate) fn read_back(&mut self, scene: &mut Scene, purpose: FetchPurpose, plan: &ReadPlan) -> Stopped {
+    pub(crate) fn read_back(&mut self, env: &mut Env, purpose: FetchPurpose, plan: &ReadPlan) -> Stopped {
         match plan.read(&self.disk) {
             Ok(entries) => {
-                self.take(scene, Input::Fetched { purpose, entries });
+                self.enqueue(env, Input::Fetched { purpose, entries });
                 Stopped::No
             }
             Err(LogError::Compacted { .. }) => {
-                scene.count("entries compacted before they were read back");
-                self.take(scene, Input::Fetched { purpose, entries: Vec::new() });
+                env.count("entries compacted before they were read back");
+                self.enqueue(env, Input::Fetched { purpose, entries: Vec::new() });
                 Stopped::No
             }
             Err(error) => {
-                scene.mark(self.life.node, || format!("stops: {error}"));
+                env.log_node(self.pid.node, || format!("stops: {error}"));
                 Stopped::Disk
             }
         }
     }
 
     /// Executes the applier's next task: applies a batch, serves a read, or takes or restores a snapshot.
-    pub(crate) fn apply_next(&mut self, scene: &mut Scene) -> Result<Stopped, Violation> {
+    pub(crate) fn apply_next(&mut self, env: &mut Env) -> Result<Stopped, Violation> {
         self.applier_is_busy = false;
         let mut stopped = Stopped::No;
         match self.to_apply.pop_front() {
-            Some(ToApply::Batch(batch)) => stopped = self.apply(scene, batch)?,
+            Some(ToApply::Batch(batch)) => stopped = self.apply(env, batch)?,
             Some(ToApply::Read { ticket }) => {
                 let saw = self.state().last().index;
                 let len = match self.requests.get(&ticket).map(|request| &request.kind) {
                     Some(RequestKind::Read { list }) => self.state().list(*list).len(),
                     Some(RequestKind::Propose(_)) | None => 0,
                 };
-                self.respond(scene, ticket, ResponseKind::Read { saw, list_len: len });
+                self.respond(env, ticket, ResponseKind::Read { saw, list_len: len });
             }
-            Some(ToApply::TakeSnapshot { term }) => self.take_snapshot(scene, term)?,
-            Some(ToApply::Restore { last }) => stopped = self.restore(scene, last)?,
+            Some(ToApply::TakeSnapshot { term }) => self.take_snapshot(env, term)?,
+            Some(ToApply::Restore { last }) => stopped = self.restore(env, last)?,
             None => {}
         }
-        self.wake_applier(scene);
+        self.wake_applier(env);
         Ok(stopped)
     }
 
-    fn apply(&mut self, scene: &mut Scene, batch: ApplyBatch) -> Result<Stopped, Violation> {
-        let node = self.life.node;
-        scene.checks.on_apply(node, &batch.entries)?;
+    fn apply(&mut self, env: &mut Env, batch: ApplyBatch) -> Result<Stopped, Violation> {
+        let node = self.pid.node;
+        env.checks.on_apply(node, &batch.entries)?;
         let level = self.applier.level();
         let applied = self.applier.apply(batch);
-        if levels::count(scene, node, self.applier.level() != level, applied.too_new) {
+        if levels::count(env, node, self.applier.level() != level, applied.too_new) {
             return Ok(Stopped::Level);
         }
-        let through = scene.checks.applied(node);
-        scene.mark(node, || format!("apply ..{through}"));
+        let through = env.checks.applied(node);
+        env.log_node(node, || format!("apply ..{through}"));
         let state = self.applier.state().ledger();
         for (index, fingerprint) in state.fingerprints_from(self.fingerprints_seen) {
-            scene.checks.on_state(node, *index, *fingerprint)?;
+            env.checks.on_state(node, *index, *fingerprint)?;
         }
         self.fingerprints_seen = state.fingerprints_len();
         for observed in state.observed_from(self.observed_seen) {
-            scene.checks.jobs.on_applied(observed)?;
+            env.checks.jobs.on_applied(observed)?;
         }
         self.observed_seen = state.observed_len();
-        self.compare_guest(scene)?;
+        self.compare_user_machine(env)?;
         for answer in applied.responses {
-            self.respond(scene, answer.ticket, ResponseKind::Proposed(answer.outcome));
+            self.respond(env, answer.ticket, ResponseKind::Proposed(answer.outcome));
         }
-        self.take(scene, applied.report);
+        self.enqueue(env, applied.report);
         Ok(Stopped::No)
     }
 
     /// Compares the replies and states of the user's state machine, if there is one, with those on other nodes.
-    fn compare_guest(&mut self, scene: &mut Scene) -> Result<(), Violation> {
-        let (Some(guests), Some(guest)) = (&mut scene.guests, self.applier.state().guest()) else {
+    fn compare_user_machine(&mut self, env: &mut Env) -> Result<(), Violation> {
+        let (Some(user_check), Some(user)) = (&mut env.user_check, self.applier.state().user()) else {
             return Ok(());
         };
-        for told in guest.told_from(self.told_seen) {
-            scene.trace.line(scene.now_us, self.life.node, || format!("applied {}", guests.describe(told)));
-            guests.on_told(self.life.node, told)?;
+        for record in user.records_from(self.records_seen) {
+            env.trace.line(env.now_us, self.pid.node, || format!("applied {}", user_check.describe(record)));
+            user_check.on_record(self.pid.node, record)?;
         }
-        self.told_seen = guest.told_len();
+        self.records_seen = user.records_len();
         Ok(())
     }
 
-    fn respond(&mut self, scene: &mut Scene, ticket: Ticket, kind: ResponseKind) {
+    fn respond(&mut self, env: &mut Env, ticket: Ticket, kind: ResponseKind) {
         let request = self.requests.remove(&ticket).expect("each ticket is answered exactly once");
-        scene.after(CLIENT_DELAY_US, Event::Response(Response { request: request.name, kind }));
+        env.after(CLIENT_DELAY_US, Event::Response(Response { request: request.name, kind }));
     }
 
     /// Gives a message to the network: encoded here, decoded where it arrives.
-    pub(crate) fn send(&self, scene: &mut Scene, to: NodeId, message: &PeerMessage) -> Result<(), Violation> {
-        let from = self.life.node;
-        if !scene.doubles.is_linked(self.life, to) {
+    pub(crate) fn send(&self, env: &mut Env, to: NodeId, message: &PeerMessage) -> Result<(), Violation> {
+        let from = self.pid.node;
+        if !env.duplicates.is_linked(self.pid, to) {
             return Ok(());
         }
         if let PeerMessage::Raft(envelope) = message {
             assert!(envelope.from == from && envelope.to == to, "an envelope carries its true addresses");
-            scene.checks.on_sent(envelope)?;
-            scene.checks.on_heartbeat(envelope, scene.now_us, self.log.base().index)?;
+            env.checks.on_sent(envelope)?;
+            env.checks.on_heartbeat(envelope, env.now_us, self.log.base().index)?;
         }
         let (kind, body) = wire::encode(message);
-        let parcel = Parcel { from, to, kind: MessageKind::of(message), len: body.len() };
-        let (sent_us, cluster) = (scene.now_us, self.cluster().id);
-        let arrivals = scene.network.judge(sent_us, parcel);
-        self.trace_message(scene, to, message, arrivals);
+        let packet = Packet { from, to, kind: MessageKind::of(message), len: body.len() };
+        let (sent_us, cluster) = (env.now_us, self.cluster().id);
+        let arrivals = env.network.route(sent_us, packet);
+        self.trace_message(env, to, message, arrivals);
         let Arrivals { first: Some(first_us), copy } = arrivals else { return Ok(()) };
-        let arrival = |body| Event::Arrive { from: self.life, to, kind, body, sent_us, cluster };
+        let arrival = |body| Event::Deliver { from: self.pid, to, kind, body, sent_us, cluster };
         // Clone the body only for a duplicate: a move is cheaper, and nearly all messages arrive once.
         let repeated = copy.map(|copy_us| (copy_us, body.clone()));
-        scene.at(first_us, arrival(body));
+        env.at(first_us, arrival(body));
         if let Some((copy_us, body)) = repeated {
-            scene.at(copy_us, arrival(body));
+            env.at(copy_us, arrival(body));
         }
         Ok(())
     }
 
-    fn trace_message(&self, scene: &mut Scene, to: NodeId, message: &PeerMessage, arrivals: Arrivals) {
-        if !scene.trace.is_on() {
+    fn trace_message(&self, env: &mut Env, to: NodeId, message: &PeerMessage, arrivals: Arrivals) {
+        if !env.trace.is_on() {
             return;
         }
-        let (from, now_us) = (self.life.node, scene.now_us);
+        let (from, now_us) = (self.pid.node, env.now_us);
         let (kind, what) = format::message(message);
         let arrival = match (arrivals.first, arrivals.copy) {
             (None, _) => "LOST".to_string(),
             (Some(one), None) => format!("+{} us", one - now_us),
             (Some(first), Some(copy)) => format!("+{} us and again +{} us", first - now_us, copy - now_us),
         };
-        scene.line(from, || format!("-> {to} {kind} {what}  {arrival}"));
-        scene.trace.draw(|diagram| diagram.message(now_us, (from, to), (kind, what), arrivals));
+        env.log(from, || format!("-> {to} {kind} {what}  {arrival}"));
+        env.trace.draw(|diagram| diagram.message(now_us, (from, to), (kind, what), arrivals));
     }
 
-    pub(crate) fn wake_log(&mut self, scene: &mut Scene) {
+    pub(crate) fn wake_log(&mut self, env: &mut Env) {
         if !self.log_is_busy && !self.writes.is_empty() {
             self.log_is_busy = true;
-            let delay = scene.delays.between(1, 50);
-            scene.after(delay, Event::Work(self.life, Work::LogWrite));
+            let delay = env.delays.between(1, 50);
+            env.after(delay, Event::Work(self.pid, Work::LogWrite));
         }
     }
 
-    fn hand_to_applier(&mut self, scene: &mut Scene, work: ToApply) {
+    fn hand_to_applier(&mut self, env: &mut Env, work: ToApply) {
         self.to_apply.push_back(work);
-        self.wake_applier(scene);
+        self.wake_applier(env);
     }
 
-    fn wake_applier(&mut self, scene: &mut Scene) {
+    fn wake_applier(&mut self, env: &mut Env) {
         if !self.applier_is_busy && !self.to_apply.is_empty() {
             self.applier_is_busy = true;
-            let delay = scene.delays.between(1, 100);
-            scene.after(delay, Event::Work(self.life, Work::Apply));
+            let delay = env.delays.between(1, 100);
+            env.after(delay, Event::Work(self.pid, Work::Apply));
         }
     }
 }
 
-/// A heartbeat round number that no leader ever reaches. Forged heartbeat responses use it (`faults/hostile.rs`).
-pub(crate) const MADE_UP_ROUND: u64 = 1 << 61;
+/// A heartbeat round number that no leader ever reaches. Forged heartbeat responses use it (`faults/impersonated.rs`).
+pub(crate) const FORGED_ROUND: u64 = 1 << 61;

@@ -13,37 +13,37 @@ use quorate_replica::input::Input;
 use quorate_replica::wire::PeerMessage;
 
 use crate::check::Violation;
-use crate::world::env::Scene;
+use crate::world::env::Env;
 
 /// Tracks whether a node could know that it runs on an older copy of its disk, from its inputs since its start: ticks, handshakes and warnings.
 #[derive(Debug, Default)]
-pub(super) struct Greeted {
+pub(super) struct RollbackMonitor {
     /// The number of ticks since the node's start.
     ticks: u64,
     /// The peers that have accepted the node's connection.
     accepted_by: BTreeSet<NodeId>,
     /// Whether the node was warned that its disk is outdated: by a refused handshake, or by a heartbeat that refers to an entry that it has lost.
-    is_told: bool,
+    was_warned: bool,
     /// Whether the node has marked itself as behind since a peer last warned it that its disk is outdated.
     has_reacted: bool,
     /// Set if a heartbeat in the current turn shows that the node has lost an acknowledged entry: the heartbeat's term, and the entry.
     lost: Option<(Term, EntryId)>,
 }
 
-impl Greeted {
+impl RollbackMonitor {
     /// Records an input just before the node processes it.
-    pub(super) fn on_input(&mut self, scene: &Scene, raft: &Raft, input: &Input) {
+    pub(super) fn on_input(&mut self, env: &Env, raft: &Raft, input: &Input) {
         if let Input::Received { message: PeerMessage::Raft(envelope), .. } = input
             && let Message::Heartbeat { round, .. } = envelope.message
             && envelope.term >= raft.term()
-            && let Some(id) = scene.checks.lost_by(raft.node(), envelope.from, envelope.term, round)
+            && let Some(id) = env.checks.lost_by(raft.node(), envelope.from, envelope.term, round)
         {
-            (self.is_told, self.has_reacted) = (true, false);
+            (self.was_warned, self.has_reacted) = (true, false);
             self.lost = Some((envelope.term, id));
         } else if let Input::Connected { peer, .. } = input {
             self.accepted_by.insert(*peer);
         } else if let Input::StaleStart { .. } = input {
-            (self.is_told, self.has_reacted) = (true, false);
+            (self.was_warned, self.has_reacted) = (true, false);
         } else if let Input::Tick { elapsed } = input {
             self.ticks += elapsed;
         }
@@ -54,11 +54,11 @@ impl Greeted {
     ///
     /// # Errors
     /// When the node lacks that entry and has not marked itself as behind.
-    pub(super) fn check_noticed(&mut self, scene: &Scene, raft: &Raft) -> Result<(), Violation> {
+    pub(super) fn check_noticed(&mut self, env: &Env, raft: &Raft) -> Result<(), Violation> {
         self.has_reacted |= raft.is_rolled_back();
         // Skip the check if the term has changed: a newer leader may have truncated the entry.
         let Some((_, id)) = self.lost.take().filter(|(term, _)| *term == raft.term()) else { return Ok(()) };
-        if raft.is_rolled_back() || !scene.checks.lacks(raft.node(), id) {
+        if raft.is_rolled_back() || !env.checks.lacks(raft.node(), id) {
             return Ok(());
         }
         let what = format!("{} has acknowledged {id}, which it lacks: {}", raft.node(), raft.status());
@@ -69,9 +69,9 @@ impl Greeted {
     ///
     /// # Errors
     /// When the node breaks a voting rule: it ignores a peer's warning about the outdated disk, or it does not wait for its peers after it starts.
-    pub(super) fn is_unaware(
+    pub(super) fn is_undetected(
         &self,
-        scene: &Scene,
+        env: &Env,
         raft: &Raft,
         (term, candidate): (Term, NodeId),
     ) -> Result<bool, Violation> {
@@ -83,14 +83,14 @@ impl Greeted {
         //
         // After that recovery, this check tolerates a second vote in the same term. Recovery prevents double votes only up to the current leader's
         // term, but the node may have forgotten a vote in a later term.
-        let has_caught_up = self.has_reacted && !scene.checks.is_older_copy(raft.node());
-        if self.is_told && !has_caught_up {
+        let has_caught_up = self.has_reacted && !env.checks.is_rolled_back(raft.node());
+        if self.was_warned && !has_caught_up {
             let rule = "a node that holds less than it acknowledged does not vote";
             return Err(Violation::safety(rule, what()));
         }
         let membership = raft.membership();
         let mut others = membership.voters.iter().filter(|voter| **voter != raft.node());
-        if self.ticks < scene.profile.limits.election_timeout_ticks
+        if self.ticks < env.profile.limits.election_timeout_ticks
             && !others.all(|voter| self.accepted_by.contains(voter))
         {
             let rule = "a node that has started waits for its peers before it votes";

@@ -15,77 +15,77 @@ use quorate_wal::{
 use crate::check::Violation;
 use crate::disk::SimDisk;
 use crate::node::levels;
-use crate::node::process::{NotStarted, Running, Stopped};
+use crate::node::process::{StartError, Process, Stopped};
 use crate::node::storage;
-use crate::world::env::Scene;
+use crate::world::env::Env;
 use crate::world::event::{Event, Work};
 
-impl Running {
+impl Process {
     /// The node's snapshot settings: the chunk size, and the highest feature level that its binary can read.
-    fn snapshot_options(&self, scene: &Scene) -> SnapshotOptions {
+    fn snapshot_options(&self, env: &Env) -> SnapshotOptions {
         storage::snapshot_options(
             self.cluster().id,
-            &scene.profile.limits,
-            levels::max_level(self.life, &scene.profile),
+            &env.profile.limits,
+            levels::max_level(self.pid, &env.profile),
         )
     }
 
     /// Restores the applier from the newest snapshot, if there is one.
-    pub(crate) fn start_from_snapshot(&mut self, scene: &mut Scene) -> Result<(), NotStarted> {
-        let options = self.snapshot_options(scene);
-        let Some(found) = SnapshotFile::newest(&self.disk, &options).map_err(NotStarted::Disk)? else {
+    pub(crate) fn start_from_snapshot(&mut self, env: &mut Env) -> Result<(), StartError> {
+        let options = self.snapshot_options(env);
+        let Some(found) = SnapshotFile::newest(&self.disk, &options).map_err(StartError::Disk)? else {
             return Ok(());
         };
         let (name, meta) = (found.name(), found.meta().clone());
         let mut source = Source { reader: found.into_reader(), failed: false };
         if let Err(error) = self.applier.restore(&meta, &mut source) {
-            return Err(match source.refusal(self.life.node, &meta, &error) {
-                Some(violation) => NotStarted::Broken(violation),
-                None => NotStarted::Disk(unreadable(error)),
+            return Err(match source.refusal(self.pid.node, &meta, &error) {
+                Some(violation) => StartError::Violation(violation),
+                None => StartError::Disk(unreadable(error)),
             });
         }
-        let line = scene
+        let line = env
             .checks
-            .on_restore(self.life.node, meta.last)
-            .and_then(|()| self.compare_restored(scene, STARTED));
-        line.map_err(NotStarted::Broken)?;
-        scene.count("start from a snapshot");
-        self.take(scene, Input::SnapshotTaken { name });
+            .on_restore(self.pid.node, meta.last)
+            .and_then(|()| self.compare_restored(env, STARTED));
+        line.map_err(StartError::Violation)?;
+        env.count("start from a snapshot");
+        self.enqueue(env, Input::SnapshotTaken { name });
         Ok(())
     }
 
     /// Compares the state with that of the other nodes after the same entries.
-    fn compare_restored(&mut self, scene: &mut Scene, when: &'static str) -> Result<(), Violation> {
-        scene.checks.replay.on_state(self.life.node, when, &self.applier)?;
+    fn compare_restored(&mut self, env: &mut Env, when: &'static str) -> Result<(), Violation> {
+        env.checks.replay.on_state(self.pid.node, when, &self.applier)?;
         let state = self.applier.state().ledger();
         self.fingerprints_seen = state.fingerprints_len();
         self.observed_seen = state.observed_len();
         if state.last() == EntryId::ZERO {
             return Ok(());
         }
-        scene.checks.on_state(self.life.node, state.last().index, state.fingerprint())
+        env.checks.on_state(self.pid.node, state.last().index, state.fingerprint())
     }
 
     /// The applier takes a snapshot of its state and continues at once. A separate event writes the snapshot.
-    pub(crate) fn take_snapshot(&mut self, scene: &mut Scene, term: Term) -> Result<(), Violation> {
+    pub(crate) fn take_snapshot(&mut self, env: &mut Env, term: Term) -> Result<(), Violation> {
         assert!(self.snapshots.taken.is_none(), "one snapshot is taken at a time");
         let (meta, write) = self.applier.snapshot(term);
-        scene.checks.on_snapshot(self.life.node, &meta)?;
+        env.checks.on_snapshot(self.pid.node, &meta)?;
         // Comparing whole states between nodes is expensive, and some runs take a snapshot after every entry. So compare only at fixed indices.
         if meta.last.index.0.is_multiple_of(COMPARED_EVERY) {
-            scene.checks.replay.on_state(self.life.node, "took a snapshot", &self.applier)?;
+            env.checks.replay.on_state(self.pid.node, "took a snapshot", &self.applier)?;
         }
-        scene.line(self.life.node, || format!("takes a snapshot up to {}", meta.last));
+        env.log(self.pid.node, || format!("takes a snapshot up to {}", meta.last));
         self.snapshots.taken = Some((meta, write));
-        let delay = scene.delays.between(10, 5_000);
-        scene.after(delay, Event::Work(self.life, Work::SnapshotWrite));
+        let delay = env.delays.between(10, 5_000);
+        env.after(delay, Event::Work(self.pid, Work::SnapshotWrite));
         Ok(())
     }
 
     /// Writes the snapshot that was taken to a new file. A later event makes it durable.
-    pub(crate) fn snapshot_write(&mut self, scene: &mut Scene) -> Stopped {
+    pub(crate) fn snapshot_write(&mut self, env: &mut Env) -> Stopped {
         let (meta, write) = self.snapshots.taken.take().expect("a snapshot was taken");
-        let options = self.snapshot_options(scene);
+        let options = self.snapshot_options(env);
         let written = SnapshotWriter::begin(self.disk.clone(), options, meta).and_then(|mut writer| {
             match write(&mut writer) {
                 Ok(()) => Ok(writer),
@@ -99,88 +99,88 @@ impl Running {
         match written {
             Ok(writer) => {
                 self.snapshots.written = Some(writer);
-                let delay = 50 + scene.sync_mean_us(self.life.node);
-                scene.after(delay, Event::Work(self.life, Work::SnapshotFinish));
+                let delay = 50 + env.sync_mean_us(self.pid.node);
+                env.after(delay, Event::Work(self.pid, Work::SnapshotFinish));
                 Stopped::No
             }
-            Err(error) => self.snapshot_failed(scene, &error),
+            Err(error) => self.snapshot_failed(env, &error),
         }
     }
 
     /// The snapshot becomes durable.
-    pub(crate) fn snapshot_finish(&mut self, scene: &mut Scene) -> Stopped {
+    pub(crate) fn snapshot_finish(&mut self, env: &mut Env) -> Stopped {
         let writer = self.snapshots.written.take().expect("a snapshot was written");
-        if scene.is_faulty() && scene.delays.chance(scene.profile.faults.crash_before_sync_per_mille) {
-            scene.count("power lost before a snapshot was durable");
+        if env.is_faulty() && env.delays.chance(env.profile.faults.crash_before_sync_per_mille) {
+            env.count("power lost before a snapshot was durable");
             return Stopped::Power;
         }
         match writer.finish() {
             Ok(name) => {
-                scene.count("snapshot taken");
-                self.take(scene, Input::SnapshotTaken { name });
+                env.count("snapshot taken");
+                self.enqueue(env, Input::SnapshotTaken { name });
                 Stopped::No
             }
-            Err(error) => self.snapshot_failed(scene, &error),
+            Err(error) => self.snapshot_failed(env, &error),
         }
     }
 
-    fn snapshot_failed(&mut self, scene: &mut Scene, error: &LogError) -> Stopped {
-        scene.line(self.life.node, || format!("writes no snapshot: {error}"));
+    fn snapshot_failed(&mut self, env: &mut Env, error: &LogError) -> Stopped {
+        env.log(self.pid.node, || format!("writes no snapshot: {error}"));
         if matches!(error, LogError::Full { .. }) {
-            scene.count("no room for a snapshot");
-            self.take(scene, Input::SnapshotFailed);
+            env.count("no room for a snapshot");
+            self.enqueue(env, Input::SnapshotFailed);
             return Stopped::No;
         }
         Stopped::Disk
     }
 
     /// Compacts the log up to `through`.
-    pub(crate) fn compact(&mut self, scene: &mut Scene, through: Index, keep: &[EntryId]) -> Stopped {
+    pub(crate) fn compact(&mut self, env: &mut Env, through: Index, keep: &[EntryId]) -> Stopped {
         let before = self.log.base();
         match self.log.compact(through, keep) {
             Ok(base) => {
                 if base != before {
-                    scene.count("log compacted");
-                    scene.line(self.life.node, || format!("compacts its log up to {base}"));
+                    env.count("log compacted");
+                    env.log(self.pid.node, || format!("compacts its log up to {base}"));
                 }
-                self.take(scene, Input::Compacted { base });
+                self.enqueue(env, Input::Compacted { base });
                 Stopped::No
             }
             Err(LogError::Full { .. }) => {
-                scene.count("no room to cut the log");
-                self.take(scene, Input::Compacted { base: before });
+                env.count("no room to cut the log");
+                self.enqueue(env, Input::Compacted { base: before });
                 Stopped::No
             }
-            Err(error) => self.stops(scene, &error),
+            Err(error) => self.stops(env, &error),
         }
     }
 
     /// Replaces the applier's state by the state in a received snapshot.
-    pub(crate) fn restore(&mut self, scene: &mut Scene, last: EntryId) -> Result<Stopped, Violation> {
-        let options = self.snapshot_options(scene);
+    pub(crate) fn restore(&mut self, env: &mut Env, last: EntryId) -> Result<Stopped, Violation> {
+        let options = self.snapshot_options(env);
         let found = match SnapshotFile::open(&self.disk, &options, last) {
             Ok(found) => found.expect("a snapshot that was installed is there until a newer one is taken"),
-            Err(error) => return Ok(self.stops(scene, &error)),
+            Err(error) => return Ok(self.stops(env, &error)),
         };
         let meta = found.meta().clone();
         let mut source = Source { reader: found.into_reader(), failed: false };
         if let Err(error) = self.applier.restore(&meta, &mut source) {
-            return match source.refusal(self.life.node, &meta, &error) {
+            return match source.refusal(self.pid.node, &meta, &error) {
                 Some(violation) => Err(violation),
-                None => Ok(self.stops(scene, &unreadable(error))),
+                None => Ok(self.stops(env, &unreadable(error))),
             };
         }
-        scene.count("snapshot installed");
-        scene.line(self.life.node, || format!("goes on from the snapshot up to {last}"));
-        scene.checks.on_restore(self.life.node, last)?;
-        self.compare_restored(scene, INSTALLED)?;
-        self.take(scene, self.applier.restored());
+        env.count("snapshot installed");
+        env.log(self.pid.node, || format!("goes on from the snapshot up to {last}"));
+        env.checks.on_restore(self.pid.node, last)?;
+        self.compare_restored(env, INSTALLED)?;
+        self.enqueue(env, self.applier.restored());
         Ok(Stopped::No)
     }
 
     /// Reads one chunk of a snapshot for a peer.
-    pub(crate) fn read_chunk(&mut self, scene: &mut Scene, to: NodeId, last: EntryId, chunk: u64) -> Stopped {
-        let options = self.snapshot_options(scene);
+    pub(crate) fn read_chunk(&mut self, env: &mut Env, to: NodeId, last: EntryId, chunk: u64) -> Stopped {
+        let options = self.snapshot_options(env);
         let read = SnapshotFile::open(&self.disk, &options, last).and_then(|file| {
             let Some(file) = file else { return Ok(Chunk::Gone) };
             let name = file.name();
@@ -189,74 +189,74 @@ impl Running {
         let found = match read {
             Ok(found) => found,
             Err(LogError::Corrupt { .. }) => {
-                scene.count("damaged chunk of a snapshot not given to a peer");
+                env.count("damaged chunk of a snapshot not given to a peer");
                 Chunk::Damaged
             }
-            Err(error) => return self.stops(scene, &error),
+            Err(error) => return self.stops(env, &error),
         };
-        self.take(scene, Input::ChunkRead { to, last, found });
+        self.enqueue(env, Input::ChunkRead { to, last, found });
         Stopped::No
     }
 
     /// Queues a received snapshot chunk for storing. `None` discards the chunks stored so far.
-    pub(crate) fn store_chunk(&mut self, scene: &mut Scene, chunk: Option<(u64, Bytes)>) {
+    pub(crate) fn store_chunk(&mut self, env: &mut Env, chunk: Option<(u64, Bytes)>) {
         self.snapshots.to_store.push_back(chunk);
-        self.wake_store(scene);
+        self.wake_store(env);
     }
 
-    fn wake_store(&mut self, scene: &mut Scene) {
+    fn wake_store(&mut self, env: &mut Env) {
         if !self.snapshots.storing && !self.snapshots.to_store.is_empty() {
             self.snapshots.storing = true;
-            let delay = scene.delays.between(5, 200);
-            scene.after(delay, Event::Work(self.life, Work::StoreChunk));
+            let delay = env.delays.between(5, 200);
+            env.after(delay, Event::Work(self.pid, Work::StoreChunk));
         }
     }
 
     /// Stores the next queued chunk of an incoming snapshot.
-    pub(crate) fn store_next(&mut self, scene: &mut Scene) -> Stopped {
+    pub(crate) fn store_next(&mut self, env: &mut Env) -> Stopped {
         self.snapshots.storing = false;
         let stored = match self.snapshots.to_store.pop_front() {
-            Some(Some((chunk, bytes))) => self.store(scene, chunk, &bytes).map(Some),
+            Some(Some((chunk, bytes))) => self.store(env, chunk, &bytes).map(Some),
             Some(None) => {
                 self.snapshots.incoming = None;
                 incoming::remove(&self.disk).map(|()| None)
             }
             None => Ok(None),
         };
-        self.wake_store(scene);
+        self.wake_store(env);
         match stored {
             Ok(input) => {
                 if let Some(input) = input {
-                    self.take(scene, input);
+                    self.enqueue(env, input);
                 }
                 Stopped::No
             }
             Err(LogError::Corrupt { .. }) => {
-                scene.count("fetched snapshot was not what it promised");
-                self.take(scene, Input::ChunkInvalid);
+                env.count("fetched snapshot was not what it promised");
+                self.enqueue(env, Input::ChunkInvalid);
                 Stopped::No
             }
             Err(LogError::Full { .. }) => {
-                scene.count("no room for a chunk of a snapshot");
+                env.count("no room for a chunk of a snapshot");
                 self.snapshots.incoming = None;
-                self.take(scene, Input::ChunkDiskFull);
+                self.enqueue(env, Input::ChunkDiskFull);
                 Stopped::No
             }
             Err(LogError::LevelTooNew(too_new)) => {
-                scene.mark(self.life.node, || format!("does not fetch the snapshot: {too_new}"));
-                scene.count("feature level: an older binary did not fetch a snapshot");
+                env.log_node(self.pid.node, || format!("does not fetch the snapshot: {too_new}"));
+                env.count("feature level: an older binary did not fetch a snapshot");
                 Stopped::Level
             }
-            Err(error) => self.stops(scene, &error),
+            Err(error) => self.stops(env, &error),
         }
     }
 
-    fn store(&mut self, scene: &mut Scene, chunk: u64, bytes: &Bytes) -> Result<Input, LogError> {
+    fn store(&mut self, env: &mut Env, chunk: u64, bytes: &Bytes) -> Result<Input, LogError> {
         if chunk == 0 {
-            let options = self.snapshot_options(scene);
+            let options = self.snapshot_options(env);
             let begun = IncomingSnapshot::begin(&self.disk, options, bytes)?;
             if begun.next() > 1 {
-                scene.count("fetch of a snapshot resumed");
+                env.count("fetch of a snapshot resumed");
             }
             self.snapshots.incoming = Some(begun);
         } else {
@@ -277,8 +277,8 @@ impl Running {
     }
 
     /// The disk failed: the node stops.
-    fn stops(&self, scene: &mut Scene, error: &LogError) -> Stopped {
-        scene.line(self.life.node, || format!("stops: {error}"));
+    fn stops(&self, env: &mut Env, error: &LogError) -> Stopped {
+        env.log(self.pid.node, || format!("stops: {error}"));
         Stopped::Disk
     }
 }

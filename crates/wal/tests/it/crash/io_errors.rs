@@ -194,7 +194,7 @@ fn a_read_checks_what_it_serves() {
     let name = "wal/0000000000000001.seg";
     let mut bytes = disk.contents(name).unwrap();
     bytes[1536 + 72 + 200] ^= 4;
-    disk.plant(name, &bytes);
+    disk.overwrite(name, &bytes);
     assert!(matches!(plan.read(&disk), Err(LogError::Corrupt { file, .. }) if file == name));
 }
 

@@ -43,7 +43,7 @@ fn stopped_twice() -> (SimDisk, SimDisk) {
 
 /// Replaces a file with its older copy.
 fn put_back(disk: &SimDisk, before: &SimDisk, name: &str) {
-    disk.plant(name, &before.contents(name).unwrap());
+    disk.overwrite(name, &before.contents(name).unwrap());
 }
 
 /// Asserts that the log cannot be opened, whether the option `allow_damage` is on or off. Both error messages and one finding of `inspect` must
@@ -95,17 +95,17 @@ fn a_log_without_closed_or_with_one_of_the_two_is_opened() {
         for damaged in [false, true] {
             let disk = disk.fork(Rng::new(1));
             if damaged {
-                disk.plant(gone, b"QRTEEND\n");
+                disk.overwrite(gone, b"QRTEEND\n");
             } else {
-                disk.uproot(gone);
+                disk.delete(gone);
             }
             let (log, stored) = open(&disk, SEGMENT_BYTES).unwrap();
             assert_eq!((stored.last, stored.hard_state), (EntryId::new(1, 14), vote(99, 2)));
             assert!(log.warnings()[0].starts_with(&format!("{gone} at byte 0")), "{:?}", log.warnings());
         }
     }
-    disk.uproot(FILES[0]);
-    disk.uproot(FILES[1]);
+    disk.delete(FILES[0]);
+    disk.delete(FILES[1]);
     let (log, stored) = open(&disk, SEGMENT_BYTES).unwrap();
     assert_eq!((stored.last, log.warnings().len()), (EntryId::new(1, 14), 0));
 }
@@ -116,7 +116,7 @@ fn an_older_copy_of_peers_is_missed_and_a_missing_one_too() {
     put_back(&disk, &before, "PEERS");
     assert!(identity(&disk).is_ok(), "alone it looks whole");
     check_refused(&disk, "lacks peers that were known");
-    disk.uproot("PEERS");
+    disk.delete("PEERS");
     assert!(matches!(identity(&disk), Err(LogError::Corrupt { file, .. }) if file == "PEERS"));
     // The log still opens if a peer was added to PEERS after the log was closed.
     let (_, disk) = stopped_twice();

@@ -48,7 +48,7 @@ fn changed(name: &str, change: impl FnOnce(&mut Vec<u8>)) -> Result<Stored, LogE
     let (disk, _) = sound();
     let mut bytes = disk.contents(name).unwrap();
     change(&mut bytes);
-    disk.plant(name, &bytes);
+    disk.overwrite(name, &bytes);
     open(&disk, SEGMENT_BYTES).map(|(_, stored)| stored)
 }
 
@@ -87,7 +87,7 @@ fn a_flipped_bit_anywhere_is_found_or_changes_nothing() {
             let disk = disk.fork(Rng::new(1));
             let mut bytes = sound_bytes.clone();
             bytes[at] ^= 1 << (at * 7 % 8);
-            disk.plant(&name, &bytes);
+            disk.overwrite(&name, &bytes);
             if let Some(opened) = open_all(&disk) {
                 assert_eq!(opened, stored, "{name} byte {at}");
             } else {
@@ -175,25 +175,25 @@ fn a_segment_that_is_gone_swapped_emptied_or_older_is_damage() {
     let reopened = |disk: &SimDisk| open(disk, SEGMENT_BYTES).map(|(_, stored)| stored);
     for (gone, words) in [(1, "missing"), (2, "missing")] {
         let (disk, _) = sound();
-        disk.uproot(&segment(gone));
+        disk.delete(&segment(gone));
         check_damage(reopened(&disk), &segment(gone), 0, words);
     }
     let (disk, _) = sound();
-    disk.uproot(&segment(3));
+    disk.delete(&segment(3));
     assert!(
         matches!(reopened(&disk), Err(LogError::Corrupt { reason: what, .. }) if what.contains("goes on in"))
     );
 
     let (disk, _) = sound();
     for number in 1..=3 {
-        disk.uproot(&segment(number));
+        disk.delete(&segment(number));
     }
     check_damage(reopened(&disk), &segment(1), 0, "the log was here and is gone");
 
     let (disk, _) = sound();
     let (two, three) = (disk.contents(&segment(2)).unwrap(), disk.contents(&segment(3)).unwrap());
-    disk.plant(&segment(2), &three);
-    disk.plant(&segment(3), &two);
+    disk.overwrite(&segment(2), &three);
+    disk.overwrite(&segment(3), &two);
     check_damage(reopened(&disk), &segment(2), 0, "holds segment 3");
 
     for number in 1..=3 {
@@ -215,8 +215,8 @@ fn a_segment_that_is_gone_swapped_emptied_or_older_is_damage() {
     assert!(matches!(behind, Err(LogError::Corrupt { reason: what, .. }) if what.contains("after the seal")));
 
     let (disk, _) = sound();
-    disk.uproot("LOG");
-    disk.uproot("PEERS");
+    disk.delete("LOG");
+    disk.delete("PEERS");
     check_damage(reopened(&disk), "LOG", 0, "the log is not new");
 }
 
@@ -226,7 +226,7 @@ fn a_segment_that_is_gone_swapped_emptied_or_older_is_damage() {
 fn a_log_that_is_gone_is_not_made_anew_once_peers_were_met() {
     let (disk, _) = sound();
     for name in ["LOG".to_owned(), segment(3), segment(2), segment(1)] {
-        disk.uproot(&name);
+        disk.delete(&name);
         check_damage(open(&disk, SEGMENT_BYTES).map(|(_, stored)| stored), "LOG", 0, "connected to peers");
     }
 }
@@ -236,7 +236,7 @@ fn a_log_that_is_gone_is_not_made_anew_once_peers_were_met() {
 fn a_log_without_the_identity_of_its_store_is_refused_and_nothing_changes() {
     let (disk, _) = sound();
     for name in ["NODE".to_owned(), "LOG".to_owned(), "PEERS".to_owned(), segment(3), segment(2)] {
-        disk.uproot(&name);
+        disk.delete(&name);
         let dir = DataDir::open(disk.clone()).unwrap();
         let wanted = Owner { cluster: CLUSTER, node: quorate_raft::types::NodeId::new(1) };
         let found = Identity::open_or_create(&dir, wanted, 78).unwrap_err();
@@ -244,7 +244,7 @@ fn a_log_without_the_identity_of_its_store_is_refused_and_nothing_changes() {
         assert!(file == "NODE" && what.contains("is missing, but a log is here"), "{found}");
     }
     let dir = DataDir::open(disk.clone()).unwrap();
-    disk.uproot(&segment(1));
+    disk.delete(&segment(1));
     let wanted = Owner { cluster: CLUSTER, node: quorate_raft::types::NodeId::new(1) };
     assert!(Identity::open_or_create(&dir, wanted, 78).unwrap().1, "an empty data directory is a new store");
 }
@@ -260,7 +260,7 @@ fn a_segment_of_another_history_is_damage_and_one_of_another_cluster_is_named() 
         disk
     };
     let (disk, _) = sound();
-    disk.plant(&segment(2), &other_history().contents(&segment(2)).unwrap());
+    disk.overwrite(&segment(2), &other_history().contents(&segment(2)).unwrap());
     check_damage(open(&disk, SEGMENT_BYTES).map(|(_, stored)| stored), &segment(2), 0, "does not follow");
 
     let (disk, _) = sound();
@@ -272,7 +272,7 @@ fn a_segment_of_another_history_is_damage_and_one_of_another_cluster_is_named() 
     );
     let foreign = SimDisk::new(Rng::new(3));
     drop(Log::open(DataDir::open(foreign.clone()).unwrap(), other).unwrap());
-    disk.plant(&segment(1), &foreign.contents(&segment(1)).unwrap());
+    disk.overwrite(&segment(1), &foreign.contents(&segment(1)).unwrap());
     let opened = open(&disk, SEGMENT_BYTES);
     assert!(matches!(opened, Err(LogError::ClusterMismatch { file, .. }) if file == segment(1)));
 }
@@ -319,7 +319,7 @@ fn a_refused_log_is_left_as_it_was_and_inspect_finds_the_same() {
     let (start, _) = last_batch(&disk);
     let mut bytes = disk.contents(&segment(3)).unwrap();
     bytes[start + 60] ^= 1;
-    disk.plant(&segment(3), &bytes);
+    disk.overwrite(&segment(3), &bytes);
     let first = open(&disk, SEGMENT_BYTES).map(|_| ()).unwrap_err().to_string();
     assert_eq!(disk.contents(&segment(3)).unwrap(), bytes);
     assert_eq!(open(&disk, SEGMENT_BYTES).map(|_| ()).unwrap_err().to_string(), first);

@@ -77,7 +77,7 @@ fn flip(disk: &SimDisk, places: &[(String, usize)]) {
     for (file, at) in places {
         let mut bytes = disk.contents(file).unwrap();
         bytes[*at] ^= 4;
-        disk.plant(file, &bytes);
+        disk.overwrite(file, &bytes);
     }
 }
 
@@ -151,7 +151,7 @@ fn sectors_of_a_durable_batch_that_were_zeroed_are_damage_and_no_torn_tail() {
         let disk = disk.fork(Rng::new(1));
         let mut bytes = disk.contents(&file).unwrap();
         bytes[start + sector * SECTOR..][..SECTOR].fill(0);
-        disk.plant(&file, &bytes);
+        disk.overwrite(&file, &bytes);
         let outcome = truth.check(&disk, SEGMENT_BYTES);
         // Sectors 0 and 1 hold the entries of the damaged batch: zeroing either sector loses entries. Sector 2 is the batch's footer: zeroing it
         // loses no entries, but the log still reports the damage.
@@ -160,7 +160,7 @@ fn sectors_of_a_durable_batch_that_were_zeroed_are_damage_and_no_torn_tail() {
     }
     let mut bytes = disk.contents(&file).unwrap();
     bytes[start..].fill(0);
-    disk.plant(&file, &bytes);
+    disk.overwrite(&file, &bytes);
     assert_eq!(truth.check(&disk, SEGMENT_BYTES), Ok(Outcome::Refused));
 }
 
@@ -180,7 +180,7 @@ fn what_stands_behind_the_end_of_a_log_that_was_closed_means_nothing() {
         let (disk, truth) = sound(closed);
         let mut bytes = disk.contents(&segment(3)).unwrap();
         bytes[at] = 9;
-        disk.plant(&segment(3), &bytes);
+        disk.overwrite(&segment(3), &bytes);
         assert_eq!(truth.check(&disk, SEGMENT_BYTES), Ok(wanted), "{at} {closed}");
     }
 }
@@ -221,10 +221,10 @@ fn the_last_write_is_found_out_when_it_went_into_another_segment() {
     let into = at.next_multiple_of(SECTOR);
     let written = from[start..start + SECTOR].to_vec();
     to[into..into + SECTOR].copy_from_slice(&written);
-    disk.plant(&file, &to);
+    disk.overwrite(&file, &to);
     check(&disk, &truth, &[(2, 9)]);
     from[start..].fill(0);
-    disk.plant(&last_file, &from);
+    disk.overwrite(&last_file, &from);
     assert_ne!(file, last_file);
     let error = open_damaged(&disk, SEGMENT_BYTES).map(|_| ()).unwrap_err();
     assert!(
@@ -279,7 +279,7 @@ fn a_damaged_batch_stays_damaged_when_the_proof_that_it_was_durable_is_gone() {
             let (file, start) = place(&disk, words);
             let mut bytes = disk.contents(&file).unwrap();
             bytes[start..][..SECTOR].fill(0);
-            disk.plant(&file, &bytes);
+            disk.overwrite(&file, &bytes);
         }
         let damaged: Vec<EntryId> = (12..=14).map(|index| EntryId::new(3, index)).collect();
         for start in 1..=3 {
@@ -356,7 +356,7 @@ fn a_lost_snapshot_is_said_and_one_from_a_peer_takes_its_place_without_cutting_t
     for at in [9, 100, 511, 520, len - 1, len] {
         let (disk, base) = behind_a_snapshot();
         if at == len {
-            disk.uproot(SNAPSHOT);
+            disk.delete(SNAPSHOT);
         } else {
             flip(&disk, &[(SNAPSHOT.to_owned(), at)]);
         }

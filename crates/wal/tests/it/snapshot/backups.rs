@@ -23,7 +23,7 @@ fn backup() -> Vec<u8> {
 
 fn open(bytes: &[u8]) -> Result<SnapshotFile<SimDisk>, LogError> {
     let disk = SimDisk::new(Rng::new(2));
-    disk.plant(NAME, bytes);
+    disk.overwrite(NAME, bytes);
     SnapshotFile::open_backup(&disk, NAME, Level::FIRST)
 }
 
@@ -63,7 +63,7 @@ fn a_file_that_is_cut_short_or_too_long_or_no_backup_is_refused() {
     assert_eq!(damage(&[]).1, "the file is empty");
     assert!(damage(b"id,event\n").1.starts_with("this is not a backup"));
     let disk = SimDisk::new(Rng::new(2));
-    disk.plant(NAME, &whole);
+    disk.overwrite(NAME, &whole);
     let refused = SnapshotFile::open_backup(&disk, NAME, Level { machine: 0, ..Level::FIRST }).map(drop);
     assert!(matches!(refused, Err(LogError::LevelTooNew(_))), "{refused:?}");
 }

@@ -75,14 +75,14 @@ fn a_flipped_bit_in_a_snapshot_is_found() {
         let disk = disk.fork(Rng::new(1));
         let mut changed = bytes.clone();
         changed[at] ^= 1 << (at % 8);
-        disk.plant(name, &changed);
+        disk.overwrite(name, &changed);
         let read = SnapshotFile::newest(&disk, &snapshot_options(1)).map(|found| {
             let mut content = Vec::new();
             found.unwrap().into_reader().read_to_end(&mut content).map(|_| content)
         });
         assert!(!matches!(read, Ok(Ok(_))), "byte {at}");
     }
-    disk.plant(name, &bytes[..bytes.len() - 1]);
+    disk.overwrite(name, &bytes[..bytes.len() - 1]);
     check_damage(reopened(&disk), "contradicts its header or its name");
 }
 
@@ -233,10 +233,10 @@ fn a_gap_between_snapshot_and_log_is_damage_with_a_name() {
         reopened(&disk)
     };
     let name = "snapshot/0000000000000009-0000000000000001.taken";
-    check_damage(without(&|disk| disk.uproot(name)), "the snapshot of the earlier entries is missing");
-    check_damage(without(&|disk| disk.uproot("LOG")), "there is a snapshot");
+    check_damage(without(&|disk| disk.delete(name)), "the snapshot of the earlier entries is missing");
+    check_damage(without(&|disk| disk.delete("LOG")), "there is a snapshot");
     let older = |disk: &SimDisk| {
-        disk.uproot(name);
+        disk.delete(name);
         take(disk, EntryId::new(1, 3), 10).unwrap();
     };
     check_damage(without(&older), "the snapshot ends with 1:3, but the log begins after");

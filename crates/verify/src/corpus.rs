@@ -1,79 +1,72 @@
-//! The corpus: runs that once failed, kept as regression tests that run before fresh seeds. The simulator writes a file (a page) for
-//! each failing run. The engineer adds a description of the bug and its fix (the story).
+//! The regression corpus: runs that once failed, one file each.
+//!
+//! `sweep` saves a failing run with the fields `run`, `failure`, `commit` and `date`. Whoever fixes the bug describes it below the line
+//! `analysis:`, because the seed alone stops meaning anything as soon as the simulator changes.
 
 use std::fs;
 use std::path::{Path, PathBuf};
 
-use crate::run_config::RunConfig;
+use anyhow::{Context, bail, ensure};
 use quorate_sim::runner::outcome::RunOutcome;
 
-/// One file of the corpus: a run that once failed, and the description of its bug.
+use crate::run_config::RunConfig;
+
+const MIN_ANALYSIS_WORDS: usize = 12;
+const MAX_DETAIL_LINES: usize = 20;
+const MAX_FILE_NAME_LEN: usize = 100;
+
+/// A run that once failed.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct CorpusEntry {
-    /// The path of the corpus file.
+    /// The file that holds the entry.
     pub path: PathBuf,
-    /// The seed and the options that reproduce the run.
+    /// The seed and options that reproduce the run.
     pub config: RunConfig,
-    /// A description of the bug that made this run fail, and of the fix. Empty until an engineer writes the description.
-    pub story: String,
+    /// The cause and the fix. Empty until somebody has written it.
+    pub analysis: String,
 }
 
 impl CorpusEntry {
-    /// Parses the text of a corpus file.
+    /// Parses the text of a corpus file. Lines that start with `#` are comments.
     ///
     /// # Errors
-    /// When the `run` line is missing, duplicated or invalid, or when the file has an unknown line.
-    pub fn parse(path: &Path, text: &str) -> Result<CorpusEntry, String> {
-        let wrong = |line: usize, what: &str| Err(format!("{}:{}: {what}", path.display(), line + 1));
-        let (mut config, mut story) = (None, None::<String>);
-        for (number, line) in text.lines().enumerate() {
-            let line = line.trim();
-            if line.is_empty() || line.starts_with('#') {
-                continue;
-            }
-            if let Some(record) = &mut story {
-                record.push_str(if record.is_empty() { "" } else { " " });
-                record.push_str(line);
-            } else if let Some(options) = line.strip_prefix("run ") {
-                if config.is_some() {
-                    return wrong(number, "a page has one run");
+    /// If the `run` line is missing, duplicated or invalid, or a field is unknown.
+    pub fn parse(path: &Path, text: &str) -> anyhow::Result<CorpusEntry> {
+        let mut lines = (1..).zip(text.lines().map(str::trim)).filter(|(_, line)| !line.is_empty() && !line.starts_with('#'));
+        let mut config = None;
+        for (number, line) in lines.by_ref().take_while(|(_, line)| *line != "analysis:") {
+            let at = format!("{}:{number}", path.display());
+            match line.split_once(' ') {
+                Some(("run", options)) => {
+                    ensure!(config.is_none(), "{at}: duplicate `run` line");
+                    config = Some(options.parse().context(at)?);
                 }
-                match RunConfig::parse(options) {
-                    Ok(read) => config = Some(read),
-                    Err(what) => return wrong(number, &what),
-                }
-            } else if line == "story:" {
-                story = Some(String::new());
-            } else if !["broke ", "commit ", "date "].iter().any(|word| line.starts_with(word)) {
-                return wrong(
-                    number,
-                    "a page has the lines run, broke, commit, date, and below `story:` its story",
-                );
+                Some(("failure" | "commit" | "date", _)) => {}
+                _ => bail!("{at}: expected `run`, `failure`, `commit`, `date` or `analysis:`"),
             }
         }
-        match config {
-            Some(config) => Ok(CorpusEntry { path: path.to_owned(), config, story: story.unwrap_or_default() }),
-            None => wrong(0, "a page needs a line `run --seed S`"),
-        }
+        let config = config.with_context(|| format!("{}: missing line `run --seed S`", path.display()))?;
+        let analysis = lines.map(|(_, line)| line).collect::<Vec<_>>().join(" ");
+        Ok(CorpusEntry { path: path.to_owned(), config, analysis })
     }
 
-    /// An error message if the description of the bug (the story) is missing or too short.
-    pub fn lacks(&self) -> Option<String> {
-        let words = self.story.split_whitespace().count();
-        (words < MIN_STORY_WORDS).then(|| {
-            format!(
-                "{} has no story: a seed alone says nothing in a year, and means another run after the next change of the \
-                 simulator. Tell it below the line `story:`, in whole sentences and without a hash in front ({MIN_STORY_WORDS} \
-                 words at least): what happened, which part was wrong, what mended it, which test or golden script holds it now. \
-                 Begin with `{}`. If the run failed only because of a change that you never committed, delete the file.",
-                self.path.display(),
-                self.config.command("replay")
-            )
-        })
+    /// Checks that the analysis has been written.
+    ///
+    /// # Errors
+    /// If it is missing or too short. The message says what to write.
+    pub fn require_analysis(&self) -> anyhow::Result<()> {
+        ensure!(
+            self.analysis.split_whitespace().count() >= MIN_ANALYSIS_WORDS,
+            "{} has no analysis. Below `analysis:`, describe the cause, the fix and the test that covers it. Start with `{}`. If only an \
+             uncommitted change made the run fail, delete the file.",
+            self.path.display(),
+            self.config.command("replay")
+        );
+        Ok(())
     }
 }
 
-/// Returns the text of a new corpus file, which keeps a failed run as a regression test. The description of the bug is left empty.
+/// Returns the text of the corpus file for a failed run, with an empty analysis.
 pub fn new_entry(config: &RunConfig, outcome: &RunOutcome, commit: &str, date: &str) -> String {
     let kind = match outcome.exit_code() {
         10 => "panic",
@@ -81,86 +74,37 @@ pub fn new_entry(config: &RunConfig, outcome: &RunOutcome, commit: &str, date: &
         _ => "liveness",
     };
     let rule = outcome.rule().lines().next().unwrap_or_default();
-    let mut text = format!("run {config}\nbroke {kind}: {rule}\ncommit {commit}\ndate {date}\n");
-    for line in outcome.describe().lines().take(MAX_WHAT_LINES) {
+    let mut text = format!("run {config}\nfailure {kind}: {rule}\ncommit {commit}\ndate {date}\n");
+    for line in outcome.describe().lines().take(MAX_DETAIL_LINES) {
         text.push_str(&format!("# {line}\n"));
     }
-    text.push_str(&format!(
-        "\nstory:\n\
-         # Look:    {}\n\
-         # Smaller: {}\n\
-         # Then tell here, without the hash: what happened, which part was wrong, what mended it, which test holds it now.\n",
-        config.command("replay"),
-        config.command("shrink")
-    ));
-    text
+    text + "\nanalysis:\n# Describe the cause, the fix and the test that covers it.\n"
 }
 
-/// The name of a run's corpus file: the options of the run, joined by hyphens.
+/// The name of a run's corpus file: its options, joined by hyphens.
 pub fn file_name(config: &RunConfig) -> String {
-    let word: String = config
-        .to_string()
-        .trim_start_matches('-')
-        .chars()
-        .map(|letter| if letter.is_ascii_alphanumeric() || letter == '.' { letter } else { '-' })
-        .collect();
-    let mut name = String::new();
-    for part in word.split('-').filter(|part| !part.is_empty()) {
-        name.push_str(if name.is_empty() { "" } else { "-" });
-        name.push_str(part);
-    }
+    let options = config.to_string();
+    let words = options.split(|c: char| !c.is_ascii_alphanumeric() && c != '.').filter(|word| !word.is_empty());
+    let mut name = words.collect::<Vec<_>>().join("-");
     name.truncate(MAX_FILE_NAME_LEN);
     name + ".txt"
 }
 
-/// Reads all corpus files of a directory, sorted by name. A missing directory counts as empty.
+/// Reads all entries in `directory`, sorted by file name. A missing directory is an empty corpus.
 ///
 /// # Errors
-/// When the directory or one of its files cannot be read, or a file is invalid.
-pub fn read(directory: &Path) -> Result<Vec<CorpusEntry>, String> {
+/// If a file cannot be read or is invalid.
+pub fn read(directory: &Path) -> anyhow::Result<Vec<CorpusEntry>> {
     if !directory.exists() {
         return Ok(Vec::new());
     }
-    let failed = |error| format!("{}: {error}", directory.display());
-    let mut paths: Vec<PathBuf> = Vec::new();
-    for entry in fs::read_dir(directory).map_err(failed)? {
-        paths.push(entry.map_err(failed)?.path());
-    }
-    paths.retain(|path| path.extension().is_some_and(|extension| extension == "txt"));
-    paths.sort();
-    let entry = |path: &PathBuf| {
-        let text = fs::read_to_string(path).map_err(|error| format!("{}: {error}", path.display()))?;
-        CorpusEntry::parse(path, &text)
+    let read = |path: &PathBuf| {
+        CorpusEntry::parse(path, &fs::read_to_string(path).with_context(|| path.display().to_string())?)
     };
-    paths.iter().map(entry).collect()
+    crate::files_in(directory, "txt")?.iter().map(read).collect()
 }
 
-/// The default directory of the corpus (the saved runs that once failed): `corpus` in this crate's source directory.
+/// The corpus in the source tree, `crates/verify/corpus`.
 pub fn default_directory() -> PathBuf {
-    PathBuf::from(env!("CARGO_MANIFEST_DIR")).join("corpus")
+    Path::new(env!("CARGO_MANIFEST_DIR")).join("corpus")
 }
-
-/// The date `days` days after 1970-01-01, as `YYYY-MM-DD`.
-pub fn date(days: u64) -> String {
-    let is_leap = |year: u64| year.is_multiple_of(4) && !year.is_multiple_of(100) || year.is_multiple_of(400);
-    let (mut year, mut rest) = (1970, days);
-    while rest >= 365 + u64::from(is_leap(year)) {
-        rest -= 365 + u64::from(is_leap(year));
-        year += 1;
-    }
-    let lengths = [31, 28 + u64::from(is_leap(year)), 31, 30, 31, 30, 31, 31, 30, 31, 30, 31];
-    let mut month = 1;
-    for len in lengths {
-        if rest < len {
-            break;
-        }
-        rest -= len;
-        month += 1;
-    }
-    format!("{year}-{month:02}-{:02}", rest + 1)
-}
-
-/// The minimum number of words in the description of a bug, its fix and its test.
-const MIN_STORY_WORDS: usize = 12;
-const MAX_WHAT_LINES: usize = 20;
-const MAX_FILE_NAME_LEN: usize = 100;

@@ -49,157 +49,43 @@ fn plain(profile: &Profile) -> Profile {
     Profile { limits: Limits::ordinary(), priorities: Vec::new(), faults, ..profile.clone() }
 }
 
-/// All settings that shrinking can reset to their defaults.
+/// Defines a knob by the fields of [`Profile`] that it covers.
+macro_rules! knob {
+    ($name:literal, $($($field:ident).+),+) => {
+        Knob {
+            name: $name,
+            take: |to, from| { $(to.$($field).+.clone_from(&from.$($field).+);)+ },
+            same: |a, b| $(a.$($field).+ == b.$($field).+)&&+,
+        }
+    };
+}
+
+/// All knobs.
 pub const KNOBS: [Knob; 26] = [
-    Knob {
-        name: "timing",
-        take: |to, from| {
-            to.limits.election_timeout_ticks = from.limits.election_timeout_ticks;
-            to.limits.heartbeat_ticks = from.limits.heartbeat_ticks;
-        },
-        same: |a, b| {
-            let timing = |of: &Profile| (of.limits.election_timeout_ticks, of.limits.heartbeat_ticks);
-            timing(a) == timing(b)
-        },
-    },
-    Knob {
-        name: "turn",
-        take: |to, from| to.limits.max_turn_inputs = from.limits.max_turn_inputs,
-        same: |a, b| a.limits.max_turn_inputs == b.limits.max_turn_inputs,
-    },
-    Knob {
-        name: "late-turns",
-        take: |to, from| to.limits.max_turn_delay_us = from.limits.max_turn_delay_us,
-        same: |a, b| a.limits.max_turn_delay_us == b.limits.max_turn_delay_us,
-    },
-    Knob {
-        name: "snapshots",
-        take: |to, from| {
-            to.limits.min_snapshot_log_bytes = from.limits.min_snapshot_log_bytes;
-            to.limits.min_snapshot_entries = from.limits.min_snapshot_entries;
-            to.limits.chunk_bytes = from.limits.chunk_bytes;
-        },
-        same: |a, b| {
-            let due = |of: &Profile| {
-                (of.limits.min_snapshot_log_bytes, of.limits.min_snapshot_entries, of.limits.chunk_bytes)
-            };
-            due(a) == due(b)
-        },
-    },
-    Knob {
-        name: "sync",
-        take: |to, from| to.limits.max_sync_writes = from.limits.max_sync_writes,
-        same: |a, b| a.limits.max_sync_writes == b.limits.max_sync_writes,
-    },
-    Knob {
-        name: "message",
-        take: |to, from| to.limits.max_append_bytes = from.limits.max_append_bytes,
-        same: |a, b| a.limits.max_append_bytes == b.limits.max_append_bytes,
-    },
-    Knob {
-        name: "in-flight",
-        take: |to, from| to.limits.max_inflight_appends = from.limits.max_inflight_appends,
-        same: |a, b| a.limits.max_inflight_appends == b.limits.max_inflight_appends,
-    },
-    Knob {
-        name: "in-flight-bytes",
-        take: |to, from| to.limits.max_inflight_bytes = from.limits.max_inflight_bytes,
-        same: |a, b| a.limits.max_inflight_bytes == b.limits.max_inflight_bytes,
-    },
-    Knob {
-        name: "pending",
-        take: |to, from| to.limits.max_pending_bytes = from.limits.max_pending_bytes,
-        same: |a, b| a.limits.max_pending_bytes == b.limits.max_pending_bytes,
-    },
-    Knob {
-        name: "uncommitted",
-        take: |to, from| to.limits.max_uncommitted_bytes = from.limits.max_uncommitted_bytes,
-        same: |a, b| a.limits.max_uncommitted_bytes == b.limits.max_uncommitted_bytes,
-    },
-    Knob {
-        name: "window",
-        take: |to, from| to.limits.max_window_bytes = from.limits.max_window_bytes,
-        same: |a, b| a.limits.max_window_bytes == b.limits.max_window_bytes,
-    },
-    Knob {
-        name: "segment",
-        take: |to, from| to.limits.segment_bytes = from.limits.segment_bytes,
-        same: |a, b| a.limits.segment_bytes == b.limits.segment_bytes,
-    },
-    Knob {
-        name: "batch",
-        take: |to, from| to.limits.max_apply_batch_bytes = from.limits.max_apply_batch_bytes,
-        same: |a, b| a.limits.max_apply_batch_bytes == b.limits.max_apply_batch_bytes,
-    },
-    Knob {
-        name: "reads",
-        take: |to, from| to.limits.max_reads_len = from.limits.max_reads_len,
-        same: |a, b| a.limits.max_reads_len == b.limits.max_reads_len,
-    },
-    Knob {
-        name: "pace",
-        take: |to, from| {
-            to.limits.client_pause_us = from.limits.client_pause_us;
-            to.limits.client_burst_len = from.limits.client_burst_len;
-        },
-        same: |a, b| {
-            a.limits.client_pause_us == b.limits.client_pause_us
-                && a.limits.client_burst_len == b.limits.client_burst_len
-        },
-    },
-    Knob {
-        name: "patience",
-        take: |to, from| to.limits.client_timeout_us = from.limits.client_timeout_us,
-        same: |a, b| a.limits.client_timeout_us == b.limits.client_timeout_us,
-    },
-    Knob {
-        name: "priorities",
-        take: |to, from| to.priorities.clone_from(&from.priorities),
-        same: |a, b| a.priorities == b.priorities,
-    },
-    Knob {
-        name: "leases",
-        take: |to, from| to.limits.leases = from.limits.leases,
-        same: |a, b| a.limits.leases == b.limits.leases,
-    },
-    Knob {
-        name: "loss",
-        take: |to, from| to.faults.loss_per_mille = from.faults.loss_per_mille,
-        same: |a, b| a.faults.loss_per_mille == b.faults.loss_per_mille,
-    },
-    Knob {
-        name: "repeat",
-        take: |to, from| to.faults.repeat_per_mille = from.faults.repeat_per_mille,
-        same: |a, b| a.faults.repeat_per_mille == b.faults.repeat_per_mille,
-    },
-    Knob {
-        name: "straggle",
-        take: |to, from| to.faults.straggle_per_mille = from.faults.straggle_per_mille,
-        same: |a, b| a.faults.straggle_per_mille == b.faults.straggle_per_mille,
-    },
-    Knob {
-        name: "overtake",
-        take: |to, from| to.faults.reorder = from.faults.reorder,
-        same: |a, b| a.faults.reorder == b.faults.reorder,
-    },
-    Knob {
-        name: "delay",
-        take: |to, from| to.faults.delay_mean_us = from.faults.delay_mean_us,
-        same: |a, b| a.faults.delay_mean_us == b.faults.delay_mean_us,
-    },
-    Knob {
-        name: "power",
-        take: |to, from| to.faults.crash_before_sync_per_mille = from.faults.crash_before_sync_per_mille,
-        same: |a, b| a.faults.crash_before_sync_per_mille == b.faults.crash_before_sync_per_mille,
-    },
-    Knob {
-        name: "drift",
-        take: |to, from| to.faults.clock_rate_per_mille = from.faults.clock_rate_per_mille,
-        same: |a, b| a.faults.clock_rate_per_mille == b.faults.clock_rate_per_mille,
-    },
-    Knob {
-        name: "slow-sync",
-        take: |to, from| to.faults.sync_mean_us = from.faults.sync_mean_us,
-        same: |a, b| a.faults.sync_mean_us == b.faults.sync_mean_us,
-    },
+    knob!("timing", limits.election_timeout_ticks, limits.heartbeat_ticks),
+    knob!("turn", limits.max_turn_inputs),
+    knob!("late-turns", limits.max_turn_delay_us),
+    knob!("snapshots", limits.min_snapshot_log_bytes, limits.min_snapshot_entries, limits.chunk_bytes),
+    knob!("sync", limits.max_sync_writes),
+    knob!("message", limits.max_append_bytes),
+    knob!("in-flight", limits.max_inflight_appends),
+    knob!("in-flight-bytes", limits.max_inflight_bytes),
+    knob!("pending", limits.max_pending_bytes),
+    knob!("uncommitted", limits.max_uncommitted_bytes),
+    knob!("window", limits.max_window_bytes),
+    knob!("segment", limits.segment_bytes),
+    knob!("batch", limits.max_apply_batch_bytes),
+    knob!("reads", limits.max_reads_len),
+    knob!("pace", limits.client_pause_us, limits.client_burst_len),
+    knob!("client-timeout", limits.client_timeout_us),
+    knob!("priorities", priorities),
+    knob!("leases", limits.leases),
+    knob!("loss", faults.loss_per_mille),
+    knob!("repeat", faults.repeat_per_mille),
+    knob!("straggle", faults.straggle_per_mille),
+    knob!("overtake", faults.reorder),
+    knob!("delay", faults.delay_mean_us),
+    knob!("power", faults.crash_before_sync_per_mille),
+    knob!("drift", faults.clock_rate_per_mille),
+    knob!("slow-sync", faults.sync_mean_us),
 ];

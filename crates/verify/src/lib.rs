@@ -4,9 +4,15 @@
 //! - [`explore`] is a model checker for small clusters.
 //! - [`golden`] runs protocol scenarios written as text.
 //! - [`damage`], [`partitions`] and [`failover`] measure recovery from specific faults.
+//! - [`bugs`] holds deliberate bugs as patches, to show that the checks can fail.
 //!
 //! The `quorate-verify` binary is their command line; see `docs/testing.md`.
 
+use std::path::{Path, PathBuf};
+
+use anyhow::Context;
+
+pub mod bugs;
 pub mod corpus;
 pub mod damage;
 pub mod explore;
@@ -16,3 +22,12 @@ pub mod knobs;
 pub mod partitions;
 pub mod run_config;
 pub mod shrink;
+
+/// The files in `directory` with the given extension, sorted by name.
+fn files_in(directory: &Path, extension: &str) -> anyhow::Result<Vec<PathBuf>> {
+    let entries = std::fs::read_dir(directory).with_context(|| directory.display().to_string())?;
+    let mut paths = entries.map(|entry| Ok(entry?.path())).collect::<anyhow::Result<Vec<_>>>()?;
+    paths.retain(|path| path.extension().is_some_and(|found| found == extension));
+    paths.sort();
+    Ok(paths)
+}

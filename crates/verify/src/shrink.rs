@@ -5,6 +5,8 @@
 use std::collections::BTreeSet;
 use std::fmt;
 
+use quorate_sim::world::World;
+
 use crate::run_config::RunConfig;
 
 /// Describes how large a failing run is: its nodes, clients, operations, faults and duration. The counts end at the moment of the failure.
@@ -26,6 +28,22 @@ pub struct RunSize {
     pub until_us: u64,
     /// The number of simulator events that the run processed before it failed.
     pub events: u64,
+}
+
+impl RunSize {
+    /// Measures a finished run.
+    pub fn of(config: &RunConfig, world: &World) -> RunSize {
+        RunSize {
+            nodes: world.profile().nodes,
+            clients: world.profile().clients,
+            operations: world.operations_len(),
+            faults: world.injected_faults(),
+            knobs: config.changed_knobs(),
+            at_us: world.now_us(),
+            until_us: world.profile().faulty_us,
+            events: world.events(),
+        }
+    }
 }
 
 /// The result of shrinking a failing run.

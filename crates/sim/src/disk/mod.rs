@@ -172,7 +172,7 @@ impl SimDisk {
         let durable = state.inodes[*inode].on_disk();
         let from = below(rng, durable.len());
         let at = durable.next_not_zero(from).unwrap_or(from);
-        state.inodes[*inode].flip_random_bit(at, 1 << rng.below(8));
+        state.inodes[*inode].flip_bit(at, 1 << rng.below(8));
         true
     }
 
@@ -308,11 +308,11 @@ impl Disk for SimDisk {
         state.check_file(file)?;
         state.step()?;
         if state.should_fail(Fault::SyncError) {
-            state.inodes[file.inode].forget();
+            state.inodes[file.inode].drop_unsynced();
             return Err(failure());
         }
         if state.should_fail(Fault::SyncLie) {
-            state.inodes[file.inode].forget();
+            state.inodes[file.inode].drop_unsynced();
         }
         state.inodes[file.inode].sync();
         Ok(())

@@ -583,7 +583,7 @@ impl FaultInjector {
             }
             Class::BitRot => {
                 member.record_damage(DiskState::Damaged);
-                return disk.corruption(&mut self.rng);
+                return disk.flip_random_bit(&mut self.rng);
             }
             Class::Misdirect => {
                 member.record_damage(DiskState::Damaged);

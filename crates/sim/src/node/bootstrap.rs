@@ -62,7 +62,7 @@ impl SimNode {
         });
         state.allow_forming();
         self.bootstrapping = Some(Bootstrapping { pid, record, state });
-        env.log_node(self.node, || format!("starts life {} without a cluster", pid.number));
+        env.log_node(self.node, || format!("starts process {} without a cluster", pid.number));
         schedule(env, pid, Action::Poll);
         Ok(true)
     }

@@ -42,7 +42,7 @@ impl RunOutcome {
     /// The full description of the run's result.
     pub fn describe(&self) -> String {
         match self {
-            RunOutcome::Passed(_) => "all rules held".into(),
+            RunOutcome::Passed(_) => "all checks passed".into(),
             RunOutcome::Violated(violation) => violation.to_string(),
             RunOutcome::Panicked(message) => format!("panic: {message}"),
         }

@@ -405,12 +405,12 @@ impl World {
 
     /// Panics or reports a broken rule if `self_test` is set, to test how failures are reported.
     fn fail_on_purpose(&self) -> Result<(), Violation> {
-        let what = "nothing is wrong: the alarm is being tried".to_string();
+        let what = "this failure was requested".to_string();
         match self.self_test {
             None => Ok(()),
-            Some(SelfTest::Panic) => panic!("a drill: {what}"),
-            Some(SelfTest::Safety) => Err(Violation::safety("a drill breaks no rule", what)),
-            Some(SelfTest::Liveness) => Err(Violation::liveness("a drill goes on", what)),
+            Some(SelfTest::Panic) => panic!("self-test: {what}"),
+            Some(SelfTest::Safety) => Err(Violation::safety("self-test", what)),
+            Some(SelfTest::Liveness) => Err(Violation::liveness("self-test", what)),
         }
     }
 

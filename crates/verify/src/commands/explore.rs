@@ -1,170 +1,165 @@
-//! The subcommand `explore`: checks every state of a small cluster, and prints the number of states and the time taken.
+//! The `explore` subcommand: runs the model checker.
 
 use std::process::ExitCode;
 
+use clap::builder::RangedI64ValueParser;
+use clap::value_parser;
 use quorate_verify::explore::counterexample;
 use quorate_verify::explore::model::{Bounds, Start};
-use quorate_verify::explore::search::{SearchOutcome, SearchResult, Limits, Search};
-use quorate_verify::explore::state::Budgets;
+use quorate_verify::explore::search::{Limits, Search, SearchOutcome, SearchResult};
+use quorate_verify::explore::state::{Budgets, MAX_BUDGET};
 use quorate_verify::explore::topology::{Changes, Topology};
 
-const USAGE: &str = "\
-quorate-sim explore       every state of a cluster that starts empty, breadth first
-  --nodes N               voters, 1 to 7 (3)
-  --terms N               the highest term in which a node stands for election (2)
-  --entries N             commands that clients propose (2)
-  --crashes N             crashes of a node, each losing what is not durable (1)
-  --heartbeats N          heartbeat rounds (0)
-  --campaigns N           candidacies, of all nodes in all terms (as many as the terms allow)
-  --silences N            times that a leader finds itself without a quorum (0)
-  --duplicate             what was sent stays in flight: it may come never, or any number of times
-  --donation              voters give a candidate what its log lacks
-  --one-entry             a message carries one entry at most
-  --snapshots N           snapshots that nodes take; the log is cut behind each, sooner or later or never (0)
-  --installs N            snapshots that come to a node, from whoever took them (0)
-  --transfers N           times that a leader is asked to hand over (0)
-  --changes N             times that a leader is asked to change the members (0)
-  --change KIND           what may be asked: learner, voter, replace, promote, remove; may be repeated (all)
-  --spares N              nodes that may be added (0)
-  --led                   begins where node 1 leads term 1, and all hold its first entry and know that it is committed
-  --figure-8              five nodes, one entry in a message; begins where an entry of term 1 is on two disks, another
-                          one of term 2 on a third, and the first leader leads again in term 3
-  --unreduced             keeps messages that can do nothing any more
-  --levels                tells how many states there are within so many steps, while it searches
-  --max-states N          stop after so many states (100,000,000)
-  --max-bytes N           stop at so many bytes of memory (2147483648)
+#[derive(clap::Args)]
+pub(crate) struct Args {
+    /// Number of initial voters
+    #[arg(long, default_value_t = 3, value_parser = value_parser!(u8).range(1..=7))]
+    nodes: u8,
+    /// Number of nodes that may be added
+    #[arg(long, default_value_t = 0, value_parser = value_parser!(u8).range(..=4))]
+    spares: u8,
+    /// The highest term in which a node may campaign
+    #[arg(long, default_value_t = 2, value_parser = value_parser!(u8).range(1..))]
+    terms: u8,
+    /// Start with node 1 as the leader of term 1 and its first entry committed
+    #[arg(long)]
+    elected: bool,
+    /// Start in figure 8 (c) of the Raft paper; implies five nodes, four terms and --one-entry
+    #[arg(long, conflicts_with_all = ["elected", "nodes"])]
+    figure_8: bool,
+    /// Let every message arrive any number of times
+    #[arg(long)]
+    duplicate: bool,
+    /// Let voters send a candidate the entries that it lacks
+    #[arg(long)]
+    vote_catch_up: bool,
+    /// Send at most one entry per message
+    #[arg(long)]
+    one_entry: bool,
+    /// Allow only this kind of membership change; can be repeated
+    #[arg(long = "change", value_name = "KIND")]
+    change_kinds: Vec<ChangeKind>,
+    /// Keep messages that can no longer have an effect
+    #[arg(long)]
+    unreduced: bool,
+    /// Print the number of states after each level of the search
+    #[arg(long)]
+    levels: bool,
+    /// Give up after this many states
+    #[arg(long, default_value_t = 100_000_000)]
+    max_states: u64,
+    /// Give up at this much memory
+    #[arg(long, default_value_t = 2 << 30)]
+    max_bytes: usize,
 
-exit codes: 0 all rules held in every state, 1 a limit was reached before that, 2 bad arguments, 11 a rule was broken";
+    /// Proposals from clients
+    #[arg(long, default_value_t = 2, value_parser = budget(), help_heading = BUDGETS)]
+    entries: u8,
+    /// Crashes, each losing all data that is not durable
+    #[arg(long, default_value_t = 1, value_parser = budget(), help_heading = BUDGETS)]
+    crashes: u8,
+    /// Heartbeat rounds
+    #[arg(long, default_value_t = 0, value_parser = budget(), help_heading = BUDGETS)]
+    heartbeats: u8,
+    /// Campaigns [default: as many as --terms allows]
+    #[arg(long, value_parser = budget(), help_heading = BUDGETS)]
+    campaigns: Option<u8>,
+    /// Election timeouts in which a leader hears from no quorum
+    #[arg(long, default_value_t = 0, value_parser = budget(), help_heading = BUDGETS)]
+    quorum_timeouts: u8,
+    /// Snapshots taken, each of which allows one compaction
+    #[arg(long, default_value_t = 0, value_parser = budget(), help_heading = BUDGETS)]
+    snapshots: u8,
+    /// Snapshots received
+    #[arg(long, default_value_t = 0, value_parser = budget(), help_heading = BUDGETS)]
+    installs: u8,
+    /// Leadership transfers
+    #[arg(long, default_value_t = 0, value_parser = budget(), help_heading = BUDGETS)]
+    transfers: u8,
+    /// Membership changes
+    #[arg(long, default_value_t = 0, value_parser = budget(), help_heading = BUDGETS)]
+    changes: u8,
+}
 
-/// Runs the model checker with the command-line arguments `options`, and prints the result.
-pub(crate) fn explore(options: &[&str]) -> ExitCode {
-    let levels = options.contains(&"--levels");
-    let options: Vec<&str> = options.iter().copied().filter(|option| *option != "--levels").collect();
-    let Some((bounds, limits)) = parse(&options) else {
-        eprintln!("{USAGE}");
-        return ExitCode::from(2);
-    };
-    // Silence the panic hook: a failed assertion in the core is printed later, with the steps that led to it.
-    std::panic::set_hook(Box::new(|_| {}));
+const BUDGETS: &str = "Budgets (how often each action may happen)";
+
+fn budget() -> RangedI64ValueParser<u8> {
+    value_parser!(u8).range(..=i64::from(MAX_BUDGET))
+}
+
+#[derive(Copy, Clone, PartialEq, Eq, clap::ValueEnum)]
+enum ChangeKind {
+    Learner,
+    Voter,
+    Replace,
+    Promote,
+    Remove,
+}
+
+impl Args {
+    fn bounds(&self) -> Bounds {
+        let allows = |kind| self.changes > 0 && (self.change_kinds.is_empty() || self.change_kinds.contains(&kind));
+        let (start, nodes, terms) = match (self.figure_8, self.elected) {
+            (true, _) => (Start::Figure8, 5, self.terms.max(4)),
+            (false, true) => (Start::Elected, self.nodes, self.terms),
+            (false, false) => (Start::Empty, self.nodes, self.terms),
+        };
+        let topology = Topology {
+            nodes,
+            spares: self.spares,
+            changes: Changes {
+                learner: allows(ChangeKind::Learner),
+                voter: allows(ChangeKind::Voter),
+                replace: allows(ChangeKind::Replace),
+                promote: allows(ChangeKind::Promote),
+                remove: allows(ChangeKind::Remove),
+            },
+            duplicates: self.duplicate,
+            one_entry: self.one_entry || self.figure_8,
+            vote_catch_up: self.vote_catch_up,
+        };
+        let budgets = Budgets {
+            proposals: self.entries,
+            crashes: self.crashes,
+            heartbeats: self.heartbeats,
+            quorum_timeouts: self.quorum_timeouts,
+            campaigns: self.campaigns,
+            snapshots: self.snapshots,
+            installs: self.installs,
+            transfers: self.transfers,
+            changes: self.changes,
+        };
+        Bounds { topology, start, terms, budgets, prunes_dead: !self.unreduced }
+    }
+}
+
+pub(crate) fn run(args: &Args) -> ExitCode {
+    super::silence_panics();
+    let bounds = args.bounds();
     println!("{bounds:?}");
-    let watch = crate::stopwatch();
-    let mut search = Search::new(bounds, limits);
-    if levels {
+    let elapsed_ms = super::stopwatch();
+    let mut search = Search::new(bounds, Limits { max_states: args.max_states, max_bytes: args.max_bytes });
+    if args.levels {
         search.on_level(Box::new(|depth, states| println!("{states} states within {depth} steps")));
     }
-    let found = search.run();
-    let millis = watch().max(1);
-    print_found(&found, millis);
-    match &found.outcome {
+    let SearchResult { outcome, states, actions, depth, widest, tables: (nodes, messages), bytes } = search.run();
+    println!("{states} states in {} ms; {actions} transitions, depth {depth}, widest level {widest}", elapsed_ms());
+    println!("{nodes} node states, {messages} messages, {bytes} bytes");
+    match outcome {
         SearchOutcome::Complete => {
-            println!("complete: all rules held in every state");
+            println!("complete: all checks passed in every state");
             ExitCode::SUCCESS
         }
-        SearchOutcome::Limit(what) => {
-            println!("not complete: the limit of {what} was reached; all rules held in what was seen");
-            ExitCode::from(1)
+        SearchOutcome::Limit(limit) => {
+            println!("incomplete: reached the limit on {limit} without a violation");
+            ExitCode::FAILURE
         }
         SearchOutcome::Broken(violation, path) => {
-            println!("a shortest path, {} steps:", path.len());
-            for line in counterexample::format(search.model(), path, violation) {
+            println!("shortest counterexample, {} steps:", path.len());
+            for line in counterexample::format(search.model(), &path, &violation) {
                 println!("{line}");
             }
-            ExitCode::from(11)
+            super::exit_code(violation)
         }
     }
-}
-
-fn print_found(found: &SearchResult, millis: u64) {
-    let (locals, messages) = found.tables;
-    println!(
-        "{} states in {}.{:03} s, {} states/s; {} actions, depth {}, widest level {}",
-        found.states,
-        millis / 1000,
-        millis % 1000,
-        found.states * 1000 / millis,
-        found.actions,
-        found.depth,
-        found.widest
-    );
-    println!(
-        "{locals} node states, {messages} messages; {} bytes, {} for each state",
-        found.bytes,
-        found.bytes as u64 / found.states.max(1)
-    );
-}
-
-fn parse(options: &[&str]) -> Option<(Bounds, Limits)> {
-    let budgets = Budgets { proposals: 2, crashes: 1, ..Budgets::default() };
-    let topology = Topology::from_voters(3);
-    let mut bounds = Bounds { topology, start: Start::Empty, terms: 2, budgets, prunes_dead: true };
-    let mut limits = Limits { max_states: 100_000_000, max_bytes: 2 << 30 };
-    let mut rest = options;
-    while let Some((option, after)) = rest.split_first() {
-        rest = after;
-        match *option {
-            "--donation" => {
-                bounds.topology.donation = true;
-                continue;
-            }
-            "--one-entry" => {
-                bounds.topology.one_entry = true;
-                continue;
-            }
-            "--led" => {
-                bounds.start = Start::Elected;
-                continue;
-            }
-            "--figure-8" => {
-                (bounds.start, bounds.terms) = (Start::Figure8, bounds.terms.max(4));
-                bounds.topology = Topology { nodes: 5, one_entry: true, ..bounds.topology };
-                continue;
-            }
-            "--unreduced" => {
-                bounds.prunes_dead = false;
-                continue;
-            }
-            "--duplicate" => {
-                bounds.topology.duplicates = true;
-                continue;
-            }
-            _ => {}
-        }
-        let (value, after) = rest.split_first()?;
-        rest = after;
-        match *option {
-            "--nodes" => bounds.topology.nodes = value.parse().ok().filter(|nodes| (1..=7).contains(nodes))?,
-            "--terms" => bounds.terms = value.parse().ok()?,
-            "--entries" => bounds.budgets.proposals = value.parse().ok()?,
-            "--crashes" => bounds.budgets.crashes = value.parse().ok()?,
-            "--heartbeats" => bounds.budgets.heartbeats = value.parse().ok()?,
-            "--campaigns" => bounds.budgets.campaigns = Some(value.parse().ok()?),
-            "--snapshots" => bounds.budgets.snapshots = value.parse().ok()?,
-            "--installs" => bounds.budgets.installs = value.parse().ok()?,
-            "--transfers" => bounds.budgets.transfers = value.parse().ok()?,
-            "--changes" => bounds.budgets.changes = value.parse().ok()?,
-            "--change" => allow(&mut bounds.topology.changes, value)?,
-            "--spares" => bounds.topology.spares = value.parse().ok().filter(|spares| *spares <= 4)?,
-            "--silences" => bounds.budgets.quorum_timeouts = value.parse().ok()?,
-            "--max-states" => limits.max_states = value.parse().ok()?,
-            "--max-bytes" => limits.max_bytes = value.parse().ok()?,
-            _ => return None,
-        }
-    }
-    if bounds.budgets.changes > 0 && !bounds.topology.changes.any() {
-        bounds.topology.changes = Changes::ALL;
-    }
-    Some((bounds, limits))
-}
-
-fn allow(changes: &mut Changes, kind: &str) -> Option<()> {
-    let allowed = match kind {
-        "learner" => &mut changes.learner,
-        "voter" => &mut changes.voter,
-        "replace" => &mut changes.replace,
-        "promote" => &mut changes.promote,
-        "remove" => &mut changes.remove,
-        _ => return None,
-    };
-    *allowed = true;
-    Some(())
 }

@@ -1,5 +1,6 @@
-//! The subcommand `linearizable`: measures the speed of the linearizability checker on large histories, valid and forged.
+//! The `linearizability` subcommand: times the linearizability checker on large histories, valid and forged.
 
+use std::num::NonZero;
 use std::process::ExitCode;
 
 use quorate_sim::check::linearizable::history::History;
@@ -7,47 +8,55 @@ use quorate_sim::check::linearizable::random::{self, HistoryShape};
 use quorate_sim::check::linearizable::search::{Verdict, check_history};
 use quorate_sim::rng::Rng;
 
-/// Runs and times the linearizability checker for ten seeds, starting at `from`. The argument `watch` is a clock in milliseconds.
-///
-/// For each seed, the checker must accept a valid history. It then runs again with one answer falsified; this second run is only timed.
-pub(crate) fn judge_large(shape: HistoryShape, from: u64, watch: impl Fn() -> u64) -> ExitCode {
-    println!("{shape:?}");
-    let (mut slowest, mut wrong, mut undecided) = (0, 0, 0);
-    for seed in from..from.saturating_add(SEEDS) {
+const SEEDS: u64 = 10;
+/// The step limit of the search, per object.
+const MAX_STEPS: u64 = 10_000_000;
+
+#[derive(clap::Args)]
+pub(crate) struct Args {
+    /// Number of operations in each history
+    #[arg(long, default_value = "10000")]
+    operations: NonZero<u64>,
+    /// Number of concurrent clients
+    #[arg(long, default_value = "20")]
+    clients: NonZero<u64>,
+    /// Number of independent objects
+    #[arg(long, default_value = "50")]
+    objects: NonZero<u64>,
+    /// The first of ten seeds
+    #[arg(long, default_value_t = 1)]
+    from: u64,
+}
+
+pub(crate) fn run(args: &Args) -> ExitCode {
+    let shape = HistoryShape {
+        operations: args.operations.get(),
+        clients: args.clients.get(),
+        objects: args.objects.get(),
+        unknown_per_mille: 10,
+        refused_per_mille: 10,
+    };
+    let mut rejected = 0;
+    for seed in args.from..args.from.saturating_add(SEEDS) {
         let mut rng = Rng::stream(seed, "large histories");
         let mut history = random::valid(&mut rng, shape);
-        let (valid, took) = timed(&history, &watch);
-        slowest = slowest.max(took);
-        wrong += u64::from(matches!(valid, Verdict::Broken { .. }));
-        undecided += u64::from(matches!(valid, Verdict::Undecided { .. }));
+        rejected += u64::from(timed("valid", &history) != Verdict::Linearizable);
+        // A forged history may still be linearizable, so only its time matters.
         random::forge(&mut rng, &mut history);
-        // The forged history may still be linearizable, so ignore the checker's verdict. Only measure how long the check takes.
-        slowest = slowest.max(timed(&history, &watch).1);
+        timed("forged", &history);
     }
-    println!("{} histories, the slowest took {slowest} ms", 2 * SEEDS);
-    println!("of the honest ones {wrong} were called broken, and {undecided} undecided");
-    ExitCode::from(if wrong + undecided == 0 { 0 } else { 11 })
+    println!("{rejected} of {SEEDS} valid histories were rejected or undecided");
+    ExitCode::from(if rejected == 0 { 0 } else { 11 })
 }
 
-fn timed(history: &History, watch: &impl Fn() -> u64) -> (Verdict, u64) {
-    let begin = watch();
+fn timed(label: &str, history: &History) -> Verdict {
+    let elapsed_ms = super::stopwatch();
     let (verdict, effort) = check_history(history, MAX_STEPS);
-    let took = watch() - begin;
-    let word = match &verdict {
+    let result = match verdict {
         Verdict::Linearizable => "linearizable",
-        Verdict::Broken { .. } => "broken",
+        Verdict::Broken { .. } => "not linearizable",
         Verdict::Undecided { .. } => "undecided",
     };
-    println!(
-        "{word}: {} operations, {} objects, {} steps, {took} ms",
-        history.operations().len(),
-        effort.objects,
-        effort.steps
-    );
-    (verdict, took)
+    println!("{label} history: {result}, {} objects, {} steps, {} ms", effort.objects, effort.steps, elapsed_ms());
+    verdict
 }
-
-const SEEDS: u64 = 10;
-
-/// The maximum number of steps of the linearizability search, for each object.
-const MAX_STEPS: u64 = 10_000_000;

@@ -1,180 +1,148 @@
-//! The command `many`: runs the corpus first, then fresh seeds, until a run fails. It writes the failing run into the corpus.
+//! The `sweep` subcommand: runs the corpus and then a range of seeds. The first failing run is added to the corpus.
 
 use std::fs;
-use std::path::Path;
+use std::num::NonZero;
+use std::path::{Path, PathBuf};
 use std::process::{Command, ExitCode};
 
+use anyhow::Context;
 use quorate_sim::runner::coverage;
 use quorate_sim::runner::outcome::{RunOutcome, run_to_end};
-use quorate_sim::world::Report;
 use quorate_sim::world::trace::TraceMode;
 use quorate_verify::corpus::{self, CorpusEntry};
 use quorate_verify::run_config::RunConfig;
 
-use super::coverage::{Table, print_report};
+use super::coverage::{Coverage, print_report};
 use super::parallel::in_order;
-use crate::{Options, stopwatch, today};
 
-/// The subcommand `many`: repeats the saved runs that once failed (the corpus), and then runs new seeds, in parallel.
-pub(crate) fn many(options: &Options) -> ExitCode {
-    // Do not print panics when they occur. `run_to_end` catches them, and this function then reports the failing run.
-    std::panic::set_hook(Box::new(|_| {}));
-    let watch = stopwatch();
-    let entries = match options.corpus.as_deref().map_or(Ok(Vec::new()), corpus::read) {
-        Ok(entries) => entries,
-        Err(what) => {
-            println!("the corpus cannot be read: {what}");
-            return ExitCode::from(2);
-        }
+#[derive(clap::Args)]
+#[command(group = clap::ArgGroup::new("extent").required(true))]
+#[command(mut_arg("seed", |arg| arg.long("from").required(false).default_value("1").help("The first seed")))]
+pub(crate) struct Args {
+    /// Run this many seeds
+    #[arg(long, group = "extent")]
+    seeds: Option<u64>,
+    /// Start new seeds for this many minutes
+    #[arg(long, group = "extent")]
+    minutes: Option<u64>,
+    #[command(flatten)]
+    config: RunConfig,
+    /// Print how often each fault and each of its effects occurred
+    #[arg(long)]
+    coverage: bool,
+    /// Fail if an expected fault or effect never occurred
+    #[arg(long)]
+    require_coverage: bool,
+    /// Use this corpus instead of crates/verify/corpus
+    #[arg(long, value_name = "DIR")]
+    corpus: Option<PathBuf>,
+    /// Neither run the corpus nor add to it
+    #[arg(long, conflicts_with = "corpus")]
+    no_corpus: bool,
+    /// Number of parallel runs; it does not affect the results
+    #[arg(long, default_value_t = super::available_threads())]
+    threads: NonZero<usize>,
+}
+
+pub(crate) fn run(args: &Args) -> anyhow::Result<ExitCode> {
+    super::silence_panics();
+    let elapsed_ms = super::stopwatch();
+    let directory = args.corpus.clone().unwrap_or_else(corpus::default_directory);
+    let mut entries = Vec::new();
+    if !args.no_corpus {
+        entries = corpus::read(&directory).context("cannot read the corpus")?;
+        println!("corpus: {} runs in {}", entries.len(), directory.display());
+    }
+    let (first, corpus_len) = (args.config.seed, entries.len() as u64);
+    println!("first seed {first}");
+
+    // The runs are numbered from 0, beginning with the corpus.
+    let entry = |number| entries.get(usize::try_from(number).ok()?);
+    let config = |number| match entry(number) {
+        Some(CorpusEntry { config, .. }) => config.clone(),
+        None => RunConfig { seed: first + (number - corpus_len), ..args.config.clone() },
     };
-    match &options.corpus {
-        Some(directory) => println!("{} runs of the corpus in {}", entries.len(), directory.display()),
-        None => println!("no corpus: nothing is read from it and nothing is written into it"),
-    }
-    println!("first seed {}", options.from);
-    let mut table = Table::default();
-    let place = |number| usize::try_from(number).expect("the corpus fits into memory");
-    let failed = in_order(
-        options.threads,
-        entries.len() as u64,
-        || false,
-        |number| (number, run(&entries[place(number)].config)),
-        |(number, outcome)| table.take(&outcome, |outcome| fails_again(&entries[place(number)], outcome)),
-    );
-    if let Some(code) = failed {
-        return code;
-    }
-    let is_over = || options.minutes.is_some_and(|minutes| watch() > minutes * 60_000);
-    let seeds = options.seeds.unwrap_or(u64::MAX).min(u64::MAX - options.from);
-    let config = |number| RunConfig { seed: options.from + number, ..options.config.clone() };
-    let mut count = entries.len() as u64;
-    let failed = in_order(
-        options.threads,
-        seeds,
-        is_over,
-        |number| (number, run(&config(number))),
-        |(number, outcome)| {
-            count += 1;
-            table.take(&outcome, |outcome| {
-                let config = config(number);
-                println!("seed {}: {}", config.seed, outcome.describe());
-                println!("after {count} runs and {} ms", watch());
-                keep(options, &config, outcome);
-                println!("failing seed {}", config.seed);
-                ExitCode::from(outcome.exit_code())
-            })
+    let seeds = args.seeds.unwrap_or(u64::MAX).min(u64::MAX - first);
+    let mut total = Coverage::default();
+    let failure = in_order(
+        args.threads.get(),
+        seeds.saturating_add(corpus_len),
+        |started| started >= corpus_len && args.minutes.is_some_and(|minutes| elapsed_ms() / 60_000 >= minutes),
+        |number| (number, run_to_end(&mut config(number).world(TraceMode::Off))),
+        |(number, outcome)| match outcome {
+            RunOutcome::Passed(report) => {
+                total.add(&report);
+                None
+            }
+            RunOutcome::Violated(_) | RunOutcome::Panicked(_) => Some((number, outcome)),
         },
     );
-    let last = options.from + (count - entries.len() as u64).saturating_sub(1);
-    failed.unwrap_or_else(|| conclude(&table, options, count, watch().max(1), last))
+    let Some((number, outcome)) = failure else {
+        let last = first + total.runs.saturating_sub(corpus_len + 1);
+        return Ok(conclude(args, &total, elapsed_ms().max(1), last));
+    };
+
+    let config = config(number);
+    println!("seed {}: {}", config.seed, outcome.describe());
+    println!("after {} runs and {} ms", number + 1, elapsed_ms());
+    if let Some(entry) = entry(number) {
+        println!("this run is in the corpus: {}", entry.path.display());
+        println!("analysis: {}", if entry.analysis.is_empty() { "none yet" } else { &entry.analysis });
+    } else if args.no_corpus {
+        println!("not saved: --no-corpus");
+    } else if config.self_test.is_some() && args.corpus.is_none() {
+        println!("not saved: the failure is a self-test");
+    } else {
+        match save(&directory, &config, &outcome) {
+            Ok(path) => println!("saved to {}; the tests fail until it passes and has an analysis", path.display()),
+            Err(error) => println!("not saved: {}: {error}", directory.display()),
+        }
+    }
+    println!("replay: {}", config.command("replay"));
+    println!("shrink: {}", config.command("shrink"));
+    println!("failing seed {}", config.seed);
+    Ok(ExitCode::from(outcome.exit_code()))
 }
 
-/// Executes the simulation that `config` describes. May be called on any thread.
-fn run(config: &RunConfig) -> RunOutcome {
-    run_to_end(&mut config.world(TraceMode::Off))
-}
-
-/// Prints the total statistics after all runs have passed, and returns the exit code.
-fn conclude(table: &Table, options: &Options, count: u64, millis: u64, last: u64) -> ExitCode {
-    let sum = &table.sum;
+/// Prints the statistics after all runs have passed.
+fn conclude(args: &Args, total: &Coverage, elapsed_ms: u64, last_seed: u64) -> ExitCode {
+    let sum = &total.sum;
     print_report(sum);
-    if options.hits {
-        table.print();
+    if args.coverage {
+        total.print();
     }
     println!(
-        "{count} runs, each of at least {} simulated seconds, with {} operations answered in a second while faults struck",
+        "{} runs of at least {} simulated seconds, {} responses per second under faults",
+        total.runs,
         sum.shortest_seconds(),
         sum.responses_per_second(),
     );
-    tell_speed(sum, "", millis);
-    if let Some(millis) = processor_millis() {
-        tell_speed(sum, " of processor time", millis.max(1));
-    }
-    let never = table.never();
     println!(
-        "{} things must be hit, {} of them never were {never:?}",
-        coverage::expected().len(),
-        never.len()
+        "{} simulated seconds in {elapsed_ms} ms: {} times real time, {} events/s",
+        sum.simulated_seconds(),
+        sum.simulated_seconds() * 1000 / elapsed_ms,
+        sum.events * 1000 / elapsed_ms
     );
-    println!("unseed of all runs {:016x}", sum.digest);
-    if options.strict_hits && !never.is_empty() {
+    let missing = total.missing();
+    println!("coverage: {} of {} counters never hit {missing:?}", missing.len(), coverage::expected().len());
+    println!("digest of all runs {:016x}", sum.digest);
+    if args.require_coverage && !missing.is_empty() {
         return ExitCode::from(13);
     }
-    println!("last seed {last}: all rules held");
+    println!("last seed {last_seed}: all checks passed");
     ExitCode::SUCCESS
 }
 
-fn tell_speed(sum: &Report, which: &str, millis: u64) {
-    println!(
-        "{} simulated seconds in {}.{:03} s{which}: {} times real time, {} events/s",
-        sum.simulated_seconds(),
-        millis / 1000,
-        millis % 1000,
-        sum.simulated_seconds() * 1000 / millis,
-        sum.events * 1000 / millis
-    );
-}
-
-/// The processor time of all threads of this process, in milliseconds; `None` on a system without `/proc`. On a busy computer,
-/// processor time measures the simulator's speed better than elapsed time.
-fn processor_millis() -> Option<u64> {
-    let text = fs::read_to_string("/proc/self/stat").ok()?;
-    // In `/proc/self/stat`, the program name is in parentheses and may contain spaces. So split the fields only after the last `)`.
-    let fields = text.rsplit_once(") ")?.1.split_whitespace();
-    let ticks: u64 = fields.skip(USER_TIME_FIELD).take(2).map_while(|field| field.parse::<u64>().ok()).sum();
-    Some(ticks * TICK_MILLIS)
-}
-
-/// Reports a failing run of the corpus: its bug has come back, or is not fixed yet.
-fn fails_again(entry: &CorpusEntry, outcome: &RunOutcome) -> ExitCode {
-    println!("seed {}: {}", entry.config.seed, outcome.describe());
-    println!("this run is kept in {}", entry.path.display());
-    match entry.lacks() {
-        Some(_) => println!("its story is not told yet: it has still to be mended"),
-        None => println!("its story, when it was mended: {}", entry.story),
-    }
-    say_next(&entry.config);
-    println!("failing seed {}", entry.config.seed);
-    ExitCode::from(outcome.exit_code())
-}
-
-/// Writes the corpus file of a failing run and prints the next steps. A run that fails on purpose is written only into a directory named by `--corpus`.
-fn keep(options: &Options, config: &RunConfig, outcome: &RunOutcome) {
-    let on_purpose = config.self_test.is_some();
-    match &options.corpus {
-        Some(directory) if options.corpus_named || !on_purpose => {
-            match write_entry(directory, config, outcome) {
-                Ok(path) => {
-                    println!("written to {path}");
-                    println!("  from now on it runs first, in `many` and in `cargo test -p quorate-sim`");
-                    println!("  that test fails until the run holds and its story is told in that file");
-                }
-                Err(what) => println!("not written: {what}"),
-            }
-        }
-        Some(_) => println!("not written: it fails on purpose"),
-        None => println!("not written: --no-corpus"),
-    }
-    say_next(config);
-}
-
-fn say_next(config: &RunConfig) {
-    println!("next:");
-    println!("  look at it        {}", config.command("replay"));
-    println!("  make it smaller   {}", config.command("shrink"));
-    println!("  then write the smallest scenario as a test or golden script, mend it, and tell the story");
-}
-
-fn write_entry(directory: &Path, config: &RunConfig, outcome: &RunOutcome) -> Result<String, String> {
+#[expect(clippy::disallowed_methods, reason = "dates the corpus entry, and never affects a run")]
+fn save(directory: &Path, config: &RunConfig, outcome: &RunOutcome) -> std::io::Result<PathBuf> {
+    let now = humantime::format_rfc3339_seconds(std::time::SystemTime::now()).to_string();
     let path = directory.join(corpus::file_name(config));
-    let failed = |error| format!("{}: {error}", path.display());
-    fs::create_dir_all(directory).map_err(failed)?;
-    fs::write(&path, corpus::new_entry(config, outcome, &commit(), &today())).map_err(failed)?;
-    Ok(path.display().to_string())
+    fs::create_dir_all(directory)?;
+    fs::write(&path, corpus::new_entry(config, outcome, &git_commit(), &now[.."YYYY-MM-DD".len()]))?;
+    Ok(path)
 }
 
-/// The commit of the source tree, or `unknown` without git or a repository.
-fn commit() -> String {
+fn git_commit() -> String {
     let git = Command::new("git")
         .args(["describe", "--always", "--dirty", "--exclude", "*"])
         .current_dir(env!("CARGO_MANIFEST_DIR"))
@@ -184,8 +152,3 @@ fn commit() -> String {
         Ok(_) | Err(_) => "unknown".into(),
     }
 }
-
-/// In `/proc/self/stat`, the number of fields between the program name and the user CPU time (`utime`). The system CPU time follows `utime`.
-const USER_TIME_FIELD: usize = 11;
-/// The unit of the processor times in `/proc/self/stat`, in milliseconds (`USER_HZ` of Linux).
-const TICK_MILLIS: u64 = 10;

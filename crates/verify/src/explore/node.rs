@@ -297,7 +297,7 @@ fn config(node: NodeId, topology: Topology) -> Config {
         // Nodes report no feature level: Raft does not depend on it, and recording the reports would multiply the states to explore.
         features: Level::default(),
         max_append_bytes: if topology.one_entry { 1 } else { defaults.max_append_bytes },
-        vote_catch_up: topology.donation,
+        vote_catch_up: topology.vote_catch_up,
         ..defaults
     }
 }

@@ -18,7 +18,7 @@ pub struct Topology {
     /// Whether a message carries one entry at most.
     pub one_entry: bool,
     /// Whether donation is enabled: a voter sends a candidate the entries that the candidate lacks, instead of refusing the vote.
-    pub donation: bool,
+    pub vote_catch_up: bool,
 }
 
 impl Topology {
@@ -30,7 +30,7 @@ impl Topology {
             changes: Changes::NONE,
             duplicates: false,
             one_entry: false,
-            donation: false,
+            vote_catch_up: false,
         }
     }
 

@@ -1,4 +1,4 @@
-//! Tests of the corpus of runs that once failed: each run passes now and has a description, and an invalid file gives a helpful error.
+//! The regression corpus: every run passes and has an analysis, and invalid files give helpful errors.
 
 use std::path::Path;
 
@@ -7,66 +7,54 @@ use quorate_sim::world::trace::TraceMode;
 use quorate_verify::corpus::{self, CorpusEntry};
 use quorate_verify::run_config::RunConfig;
 
-const STORY: &str = "story:\nA node forgot its vote when it lost its power,\nbecause the vote was never written. It is written now.\n";
+const ANALYSIS: &str = "analysis:\nA node forgot its vote when it lost power,\nbecause the vote was never written.\n";
 
-/// Parses `text` as the file of a saved regression run, and checks the result. `expected` holds the bug description in that file (`Ok`), or a part of
-/// the error message (`Err`).
-fn check(text: &str, expected: Result<&str, &str>) {
-    let entry = CorpusEntry::parse(Path::new("corpus/seed-7.txt"), text);
-    let read = entry.and_then(|entry| entry.lacks().map_or(Ok(entry.story), Err));
-    match (read, expected) {
-        (Ok(story), Ok(expected)) => assert_eq!(story, expected),
-        (Err(what), Err(words)) => assert!(what.contains(words), "{text}: {what}"),
-        (read, expected) => panic!("{text}: {read:?} instead of {expected:?}"),
-    }
+fn parse(text: &str) -> anyhow::Result<CorpusEntry> {
+    CorpusEntry::parse(Path::new("corpus/seed-7.txt"), text)
+}
+
+#[track_caller]
+fn assert_rejected(text: &str, expected: &str) {
+    let error = parse(text).and_then(|entry| entry.require_analysis()).expect_err(text);
+    assert!(format!("{error:#}").contains(expected), "{text}: {error:#}");
 }
 
 #[test]
-fn runs_that_once_failed_hold_and_have_their_stories() {
-    for entry in corpus::read(&corpus::default_directory()).expect("the corpus can be read") {
-        if let Some(what) = entry.lacks() {
-            panic!("{what}");
-        }
+fn every_corpus_run_passes_and_has_an_analysis() {
+    let entries = corpus::read(&corpus::default_directory()).unwrap();
+    assert!(!entries.is_empty());
+    for entry in entries {
+        entry.require_analysis().unwrap();
         let outcome = run_to_end(&mut entry.config.world(TraceMode::Off));
         assert_eq!(outcome.exit_code(), 0, "{}: {}", entry.path.display(), outcome.describe());
     }
 }
 
 #[test]
-fn a_page_without_a_story_says_how_to_tell_it() {
-    check(
-        &format!("run --seed 7\nbroke safety: x\ncommit c\ndate d\n\n{STORY}"),
-        Ok(
-            "A node forgot its vote when it lost its power, because the vote was never written. It is written now.",
-        ),
-    );
-    check("run --seed 7\n", Err("corpus/seed-7.txt has no story"));
-    check("run --seed 7\nstory:\n# Look at it.\nmended\n", Err("what mended it"));
-    check("run --seed 7 --nodes 3\nstory:\n", Err("replay --seed 7 --nodes 3"));
+fn an_analysis_is_required() {
+    let entry = parse(&format!("run --seed 7\nfailure safety: x\ncommit c\ndate d\n\n{ANALYSIS}")).unwrap();
+    assert_eq!(entry.analysis, "A node forgot its vote when it lost power, because the vote was never written.");
+    entry.require_analysis().unwrap();
+    assert_rejected("run --seed 7\n", "corpus/seed-7.txt has no analysis");
+    assert_rejected("run --seed 7\nanalysis:\n# A comment.\nfixed\n", "describe the cause");
+    assert_rejected("run --seed 7 --nodes 3\nanalysis:\n", "replay --seed 7 --nodes 3");
 }
 
 #[test]
-fn a_page_that_is_none_names_its_line() {
-    check(STORY, Err("needs a line `run --seed S`"));
-    check("run --seed 7\nrun --seed 8\n", Err("corpus/seed-7.txt:2: a page has one run"));
-    check("run --seed 7 --loud\n", Err("corpus/seed-7.txt:1: --loud"));
-    check("seed 7\n", Err("corpus/seed-7.txt:1: a page has the lines"));
+fn errors_name_the_line() {
+    assert_rejected(ANALYSIS, "missing line `run --seed S`");
+    assert_rejected("run --seed 7\nrun --seed 8\n", "corpus/seed-7.txt:2: duplicate `run` line");
+    assert_rejected("run --seed 7 --loud\n", "corpus/seed-7.txt:1: error: unexpected argument '--loud'");
+    assert_rejected("seed 7\n", "corpus/seed-7.txt:1: expected `run`");
 }
 
 #[test]
-fn the_page_of_a_new_failure_lacks_only_its_story() {
-    let config = RunConfig::parse("--seed 7 --standard --until 1.5s").expect("a recipe");
+fn a_new_entry_lacks_only_its_analysis() {
+    let config: RunConfig = "--seed 7 --standard --until 1.5s".parse().unwrap();
     let outcome = RunOutcome::Panicked("assertion: one\nof two lines".into());
     let text = corpus::new_entry(&config, &outcome, "abc", "2026-11-21");
-    check(&text, Err("has no story"));
-    let entry = CorpusEntry::parse(Path::new("x"), &text).expect("a new page can be read");
-    assert_eq!(entry.config, config);
-    assert!(text.contains("broke panic: assertion: one\ncommit abc\ndate 2026-11-21\n"), "{text}");
+    assert_rejected(&text, "has no analysis");
+    assert_eq!(parse(&text).unwrap().config, config);
+    assert!(text.contains("failure panic: assertion: one\ncommit abc\ndate 2026-11-21\n"), "{text}");
     assert_eq!(corpus::file_name(&config), "seed-7-standard-until-1.5s.txt");
-}
-
-#[test]
-fn days_have_their_dates() {
-    let dates = [0, 59, 365, 789, 11_016, 20_778].map(corpus::date);
-    assert_eq!(dates, ["1970-01-01", "1970-03-01", "1971-01-01", "1972-02-29", "2000-02-29", "2026-11-21"]);
 }

@@ -1,5 +1,6 @@
 //! Integration tests of the verification tools.
 
+mod bugs;
 mod cli;
 mod corpus;
 mod damage;

@@ -101,19 +101,10 @@ fn a_plain_run_has_ordinary_limits_and_no_lasting_fault() {
 
 #[test]
 fn a_drill_is_made_as_small_as_its_one_fault() {
-    let self_test = RunConfig::parse("--seed 1 --drill safety").expect("a recipe");
+    let self_test = "--seed 1 --self-test safety".parse::<RunConfig>().unwrap();
     let fails = |config: &RunConfig| {
         let mut world = config.world(TraceMode::Off);
-        (run_to_end(&mut world).exit_code() == 11).then(|| RunSize {
-            nodes: world.profile().nodes,
-            clients: world.profile().clients,
-            operations: world.operations_len(),
-            faults: world.injected_faults(),
-            knobs: config.changed_knobs(),
-            at_us: world.now_us(),
-            until_us: world.profile().faulty_us,
-            events: world.events(),
-        })
+        (run_to_end(&mut world).exit_code() == 11).then(|| RunSize::of(config, &world))
     };
     let before = fails(&self_test).expect("a drill fails");
     let found = shrink(self_test, before, 200, fails);

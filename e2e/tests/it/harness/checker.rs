@@ -25,8 +25,8 @@ fn standing(revision: u64) -> InstanceState {
 fn known_before(record: &Record, operation: &Operation) -> Option<InstanceState> {
     let others = record.operations().iter().filter(|other| other.object == operation.object);
     let moves = others.filter_map(|other| {
-        let answered = other.answered.as_ref().filter(|answered| answered.at < operation.called_at)?;
-        if let Output::Moved(there) = answered.answer { Some(there) } else { None }
+        let answered = other.completion.as_ref().filter(|answered| answered.at < operation.called_at)?;
+        if let Output::Moved(there) = answered.output { Some(there) } else { None }
     });
     moves.max_by_key(|there| there.revision)
 }
@@ -35,7 +35,7 @@ fn known_before(record: &Record, operation: &Operation) -> Option<InstanceState>
 /// `None` to try the previous operation.
 fn caught(record: &Record, what: &str, forge: impl Fn(&Record, &Operation) -> Option<Output>) {
     let forged = record.operations().iter().enumerate().rev();
-    let found = forged.filter(|(_, operation)| operation.answered.is_some());
+    let found = forged.filter(|(_, operation)| operation.completion.is_some());
     let found = found.map(|(place, operation)| (place, forge(record, operation)));
     let (place, answer) = found
         .filter_map(|(place, answer)| answer.map(|answer| (place, answer)))
@@ -63,7 +63,7 @@ async fn one_forged_answer_in_the_history_of_real_processes_is_noticed() {
         Some(Output::InstanceState(None))
     });
     caught(&record, "a read of what never was", |_, operation| {
-        let Some(Output::InstanceState(Some(seen))) = operation.answered.as_ref().map(|answered| &answered.answer)
+        let Some(Output::InstanceState(Some(seen))) = operation.completion.as_ref().map(|answered| &answered.output)
         else {
             return None;
         };
@@ -75,13 +75,13 @@ async fn one_forged_answer_in_the_history_of_real_processes_is_noticed() {
     });
     caught(&record, "an acknowledged move that was refused before anything happened", |_, operation| {
         let moved = operation
-            .answered
+            .completion
             .as_ref()
-            .is_some_and(|answered| matches!(answered.answer, Output::Moved(there) if there.revision > 1));
+            .is_some_and(|answered| matches!(answered.output, Output::Moved(there) if there.revision > 1));
         moved.then_some(Output::Refused)
     });
     caught(&record, "a rejected proposal that moved the instance", |_, operation| {
-        let Output::Rejected(Some(there)) = operation.answered.as_ref()?.answer else { return None };
+        let Output::Rejected(Some(there)) = operation.completion.as_ref()?.answer else { return None };
         Some(Output::Moved(standing(there.revision + 1)))
     });
 }

@@ -291,7 +291,7 @@ pub(crate) fn told_of_creation(answer: &Result<Outcome, ClientError>) -> Option<
 }
 
 /// Converts the result of a proposal for the linearizability check; `None` if its effect is unknown.
-pub(crate) fn told_of_proposal(answer: &Result<outcome::Output, ClientError>) -> Option<Output> {
+pub(crate) fn told_of_proposal(answer: &Result<outcome::Answer, ClientError>) -> Option<Output> {
     match answer {
         Ok(answer) => match &answer.outcome {
             Outcome::Committed(moved) => Some(Output::Moved(standing(&moved.to, moved.revision))),

@@ -169,7 +169,7 @@ impl Process {
         env.checks.on_start(node, &stored, &entries).map_err(StartError::Violation)?;
         env.log_node(node, || {
             let state = format::hard_state(stored.hard_state);
-            format!("starts life {} with {state}, last {}", pid.number, stored.last)
+            format!("starts process {} with {state}, last {}", pid.number, stored.last)
         });
         let voted = stored.hard_state.vote.map(|vote| (stored.hard_state.term, vote));
         let mut timer = Timer::start(pid, clock, env.now_us);

@@ -1,0 +1,117 @@
+//! The `bugs` subcommand: builds this binary with each bug patch applied, and checks that the expected check fails.
+
+use std::fs;
+use std::path::{Path, PathBuf};
+use std::process::{Command, ExitCode};
+
+use anyhow::{Context, ensure};
+use quorate_verify::bugs::{self, BugPatch};
+
+use super::parallel::in_order;
+
+#[derive(clap::Args)]
+pub(crate) struct Args {
+    /// Names of patches in crates/verify/bugs [default: all]
+    names: Vec<String>,
+    /// If the recorded seeds no longer catch a bug, try the seeds from 1 to this one
+    #[arg(long, default_value_t = 200)]
+    max_seed: u64,
+    /// Cargo's target directory for the patched builds [default: target/bugs]
+    #[arg(long, value_name = "DIR")]
+    target_dir: Option<PathBuf>,
+}
+
+pub(crate) fn run(args: &Args) -> anyhow::Result<ExitCode> {
+    let mut patches = bugs::read_all()?;
+    for name in &args.names {
+        ensure!(patches.iter().any(|patch| patch.name == *name), "unknown bug patch {name}");
+    }
+    patches.retain(|patch| args.names.is_empty() || args.names.contains(&patch.name));
+
+    let workspace = bugs::workspace_root();
+    let target = std::path::absolute(args.target_dir.clone().unwrap_or_else(|| workspace.join("target/bugs")))?;
+    // A fixed path lets the compiler reuse its incremental state.
+    let copy = target.join("workspace");
+    if copy.exists() {
+        fs::remove_dir_all(&copy)?;
+    }
+    copy_sources(&workspace, &copy, &target).context("cannot copy the workspace")?;
+
+    let mut missed = 0;
+    for patch in &patches {
+        let elapsed_ms = super::stopwatch();
+        let file = copy.join(&patch.file);
+        let original = fs::read_to_string(&file).with_context(|| format!("cannot read {}", file.display()))?;
+        fs::write(&file, patch.apply(&original)?)?;
+        let binary = build(&copy, &target).with_context(|| format!("cannot build with {}", patch.name))?;
+        fs::write(&file, original)?;
+
+        let seed = find_seed(&binary, patch, args.max_seed)?;
+        let mut result = match seed {
+            Some(seed) if patch.seeds.contains(&seed) => format!("caught by seed {seed}"),
+            Some(seed) => format!("caught by seed {seed} (update the recorded seeds)"),
+            None => format!("NOT CAUGHT by the check \"{}\"", patch.check),
+        };
+        let mut is_caught = seed.is_some();
+        if let Some((options, check)) = &patch.explorer {
+            let is_found = fails_with(&binary, &format!("explore {options}"), check)?;
+            result += if is_found { ", and by the model checker" } else { ", and MISSED by the model checker" };
+            is_caught &= is_found;
+        }
+        missed += usize::from(!is_caught);
+        println!("{}: {result} [{} s]", patch.name, elapsed_ms() / 1000);
+    }
+    println!("{} of {} bugs caught", patches.len() - missed, patches.len());
+    Ok(if missed == 0 { ExitCode::SUCCESS } else { ExitCode::FAILURE })
+}
+
+fn copy_sources(from: &Path, to: &Path, target: &Path) -> std::io::Result<()> {
+    fs::create_dir_all(to)?;
+    for entry in fs::read_dir(from)? {
+        let entry = entry?;
+        let (name, path) = (entry.file_name(), entry.path());
+        if [".git", "target", "node_modules"].iter().any(|skipped| name == *skipped) || path == target {
+            continue;
+        }
+        if entry.file_type()?.is_dir() {
+            copy_sources(&path, &to.join(name), target)?;
+        } else if path.is_file() {
+            // Unlike `fs::copy` on some platforms, this updates the modification time, so Cargo cannot reuse a patched build.
+            fs::write(to.join(name), fs::read(&path)?)?;
+        }
+    }
+    Ok(())
+}
+
+/// Builds incrementally and without optimization: compiling takes much longer than running the few seeds.
+fn build(workspace: &Path, target: &Path) -> anyhow::Result<PathBuf> {
+    let output = Command::new(std::env::var_os("CARGO").unwrap_or_else(|| "cargo".into()))
+        .args(["build", "--locked", "--package", env!("CARGO_PKG_NAME"), "--target-dir"])
+        .arg(target)
+        .envs([("CARGO_INCREMENTAL", "1"), ("CARGO_PROFILE_DEV_DEBUG", "false")])
+        .current_dir(workspace)
+        .output()
+        .context("cannot run cargo")?;
+    ensure!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
+    Ok(target.join("debug").join(env!("CARGO_BIN_NAME")))
+}
+
+/// Tries the recorded seeds, and then others, because any change to the protocol or the workload changes the run of every seed.
+fn find_seed(binary: &Path, patch: &BugPatch, max_seed: u64) -> anyhow::Result<Option<u64>> {
+    let catches = |seed| fails_with(binary, &format!("sweep --no-corpus --seeds 1 --from {seed}"), &patch.check);
+    for seed in &patch.seeds {
+        if catches(*seed)? {
+            return Ok(Some(*seed));
+        }
+    }
+    let attempt = |index| Ok(catches(index + 1)?.then_some(index + 1));
+    in_order(super::available_threads().get(), max_seed, |_| false, attempt, Result::transpose).transpose()
+}
+
+/// Whether the command reports a violation or a panic whose message contains `check`.
+fn fails_with(binary: &Path, arguments: &str, check: &str) -> anyhow::Result<bool> {
+    let output = Command::new(binary).args(arguments.split_whitespace()).output()?;
+    let code = output.status.code();
+    ensure!(code != Some(2), "{arguments}: {}", String::from_utf8_lossy(&output.stderr));
+    Ok(matches!(code, Some(10..=12)) && String::from_utf8_lossy(&output.stdout).contains(check))
+}

@@ -1,22 +1,24 @@
-//! A pseudo-random number generator that gives the same numbers on every machine. SplitMix64 expands the seed into the initial state, and
-//! xoshiro256** generates the numbers.
+//! Seeded random numbers and non-cryptographic hashes that are identical on every platform.
 //!
-//! No library is used, because a library update could change the numbers. Saved seeds would then no longer reproduce their failures.
+//! The raw bits come from `rand_xoshiro`, whose output is fixed by the published algorithms. Ranges and distributions are computed here,
+//! because `rand` may change its sampling between versions, and saved seeds would then replay different runs.
 
-/// A generator of pseudo-random numbers (xoshiro256**, Blackman and Vigna 2018).
+use rand_xoshiro::rand_core::{Rng as _, SeedableRng};
+use rand_xoshiro::{SplitMix64, Xoshiro256StarStar};
+
+/// A deterministic random number generator (xoshiro256**, seeded through SplitMix64).
+///
+/// ```
+/// let mut rng = quorate_sim::Rng::new(7);
+/// assert!((1..=6).contains(&rng.between(1, 6)));
+/// ```
 #[derive(Clone, Debug)]
-pub struct Rng {
-    /// The generator's state. Invariant: the four words are never all zero. Otherwise the generator would return only zeros.
-    state: [u64; 4],
-}
+pub struct Rng(Xoshiro256StarStar);
 
 impl Rng {
-    /// Creates a pseudo-random number generator that is seeded with `seed`.
+    /// Creates a generator from `seed`.
     pub fn new(seed: u64) -> Rng {
-        let mut spread = seed;
-        let state = [(); 4].map(|()| split_mix(&mut spread));
-        assert!(state != [0; 4], "a generator of zeros draws only zeros");
-        Rng { state }
+        Rng(Xoshiro256StarStar::seed_from_u64(seed))
     }
 
     /// A separate generator for the part of a run called `name`. Disabling one fault then does not change the random numbers of other
@@ -27,16 +29,7 @@ impl Rng {
 
     /// Returns 64 random bits.
     pub fn next_u64(&mut self) -> u64 {
-        let [a, b, c, d] = &mut self.state;
-        let result = b.wrapping_mul(5).rotate_left(7).wrapping_mul(9);
-        let shifted = *b << 17;
-        *c ^= *a;
-        *d ^= *b;
-        *b ^= *c;
-        *a ^= *d;
-        *c ^= shifted;
-        *d = d.rotate_left(45);
-        result
+        self.0.next_u64()
     }
 
     /// A number below `bound`.
@@ -89,8 +82,7 @@ pub const HASH_START: u64 = 0xcbf2_9ce4_8422_2325;
 /// Adds a number to a running hash. For fingerprints of traces and states, not against an adversary.
 #[must_use]
 pub fn hash_word(hash: u64, word: u64) -> u64 {
-    let mut mixed = hash ^ word.wrapping_mul(0x9e37_79b9_7f4a_7c15);
-    split_mix(&mut mixed)
+    SplitMix64::seed_from_u64(hash ^ word.wrapping_mul(0x9e37_79b9_7f4a_7c15)).next_u64()
 }
 
 /// Adds `bytes` and their length to a running hash.
@@ -118,13 +110,4 @@ pub(crate) fn hash_content(start: u64, bytes: &[u8]) -> u64 {
     let mut last = [0; 8];
     last[..rest.len()].copy_from_slice(rest);
     hash_word(step(hash, u64::from_le_bytes(last)), bytes.len() as u64)
-}
-
-/// The next number of SplitMix64 (Steele, Lea and Flood 2014); moves `state` on.
-fn split_mix(state: &mut u64) -> u64 {
-    *state = state.wrapping_add(0x9e37_79b9_7f4a_7c15);
-    let mut z = *state;
-    z = (z ^ (z >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
-    z = (z ^ (z >> 27)).wrapping_mul(0x94d0_49bb_1331_11eb);
-    z ^ (z >> 31)
 }

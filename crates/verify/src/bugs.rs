@@ -56,7 +56,10 @@ impl BugPatch {
         let (header, diff) = text.split_once("\n--- a/").context("missing diff")?;
         let field = |key: &str| {
             let value = header.lines().find_map(|line| line.strip_prefix(key)?.strip_prefix(": "));
-            value.filter(|value| !value.is_empty()).map(str::to_owned).with_context(|| format!("missing field {key}"))
+            value
+                .filter(|value| !value.is_empty())
+                .map(str::to_owned)
+                .with_context(|| format!("missing field {key}"))
         };
         field("Bug").and(field("Source"))?;
         let seeds = field("Seeds")?.split_whitespace().map(str::parse).collect::<Result<_, _>>()?;
@@ -96,9 +99,19 @@ impl BugPatch {
         let mut lines: Vec<&str> = source.lines().collect();
         for Hunk { old, new } in &self.hunks {
             let is_match = |window: &[&str]| window.iter().zip(old).all(|(a, b)| a.trim() == b.trim());
-            let starts: Vec<usize> = (0..).zip(lines.windows(old.len())).filter(|(_, window)| is_match(window)).map(|(start, _)| start).collect();
+            let starts: Vec<usize> = (0..)
+                .zip(lines.windows(old.len()))
+                .filter(|(_, window)| is_match(window))
+                .map(|(start, _)| start)
+                .collect();
             let [start] = starts[..] else {
-                bail!("{}: {} has {} matches for:\n{}", self.name, self.file.display(), starts.len(), old.join("\n"));
+                bail!(
+                    "{}: {} has {} matches for:\n{}",
+                    self.name,
+                    self.file.display(),
+                    starts.len(),
+                    old.join("\n")
+                );
             };
             lines.splice(start..start + old.len(), new.iter().map(String::as_str));
         }

@@ -32,7 +32,9 @@ impl CorpusEntry {
     /// # Errors
     /// If the `run` line is missing, duplicated or invalid, or a field is unknown.
     pub fn parse(path: &Path, text: &str) -> anyhow::Result<CorpusEntry> {
-        let mut lines = (1..).zip(text.lines().map(str::trim)).filter(|(_, line)| !line.is_empty() && !line.starts_with('#'));
+        let mut lines = (1..)
+            .zip(text.lines().map(str::trim))
+            .filter(|(_, line)| !line.is_empty() && !line.starts_with('#'));
         let mut config = None;
         for (number, line) in lines.by_ref().take_while(|(_, line)| *line != "analysis:") {
             let at = format!("{}:{number}", path.display());
@@ -84,7 +86,8 @@ pub fn new_entry(config: &RunConfig, outcome: &RunOutcome, commit: &str, date: &
 /// The name of a run's corpus file: its options, joined by hyphens.
 pub fn file_name(config: &RunConfig) -> String {
     let options = config.to_string();
-    let words = options.split(|c: char| !c.is_ascii_alphanumeric() && c != '.').filter(|word| !word.is_empty());
+    let words =
+        options.split(|c: char| !c.is_ascii_alphanumeric() && c != '.').filter(|word| !word.is_empty());
     let mut name = words.collect::<Vec<_>>().join("-");
     name.truncate(MAX_FILE_NAME_LEN);
     name + ".txt"

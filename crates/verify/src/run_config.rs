@@ -143,7 +143,9 @@ fn parse_micros(text: &str) -> anyhow::Result<u64> {
 }
 
 fn parse_knobs(text: &str) -> anyhow::Result<BTreeSet<&'static str>> {
-    split_list(text).map(|name| Ok(Knob::named(name).with_context(|| format!("unknown knob {name}"))?.name)).collect()
+    split_list(text)
+        .map(|name| Ok(Knob::named(name).with_context(|| format!("unknown knob {name}"))?.name))
+        .collect()
 }
 
 fn parse_numbers(text: &str) -> Result<BTreeSet<u64>, std::num::ParseIntError> {

@@ -138,7 +138,9 @@ impl<F: FnMut(&RunConfig) -> Option<RunSize>> Shrinking<F> {
 
     fn knobs(&mut self) {
         let changed_knobs = self.best.size.knobs.clone();
-        minimize(changed_knobs, |left| self.try_with(|config| config.knobs = Some(left.iter().copied().collect())));
+        minimize(changed_knobs, |left| {
+            self.try_with(|config| config.knobs = Some(left.iter().copied().collect()))
+        });
     }
 
     /// Uses bisection to find the smallest number of operations for each client with which the run still fails.

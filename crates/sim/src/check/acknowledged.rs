@@ -46,7 +46,8 @@ impl Acknowledged {
         message: &Message,
         log: &[EntryId],
     ) {
-        let is_response = matches!(message, Message::AppendResponse { .. } | Message::HeartbeatResponse { .. });
+        let is_response =
+            matches!(message, Message::AppendResponse { .. } | Message::HeartbeatResponse { .. });
         if !is_response {
             return;
         }
@@ -89,7 +90,8 @@ impl Acknowledged {
         base: Index,
     ) -> Result<(), Violation> {
         let received = self.0.of(leader).of(to);
-        let Acks { last, is_sealed } = if received.turn_us == now_us { received.before } else { received.now };
+        let Acks { last, is_sealed } =
+            if received.turn_us == now_us { received.before } else { received.now };
         let last = last.min(received.now.last);
         let is_expected = term == received.term && is_sealed && last.index > base;
         received.expected = (round, if is_expected { last } else { EntryId::ZERO });

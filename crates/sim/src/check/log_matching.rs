@@ -187,7 +187,10 @@ impl Logs {
     /// - The version of a second process that runs with the same node id.
     fn promised(&self, node: NodeId) -> impl Iterator<Item = (&[EntryId], HardState)> {
         let before = self.before_copy.get(&node).map(|lost| (lost.log.as_slice(), lost.hard_state));
-        let other = self.shadows.get(&other_process(node)).map(|shadow| (shadow.durable.as_slice(), shadow.requested()));
+        let other = self
+            .shadows
+            .get(&other_process(node))
+            .map(|shadow| (shadow.durable.as_slice(), shadow.requested()));
         before.into_iter().chain(other)
     }
 
@@ -226,7 +229,9 @@ impl Logs {
     /// - The node must again hold all entries that were durable on it.
     /// - If the node has already voted in the write's term, the write must contain a vote, so that the node cannot vote again.
     fn check_caught_up(&self, node: NodeId, write: &Write) -> Result<(), Violation> {
-        let (Some(requested), Some(shadow)) = (write.hard_state, self.shadows.get(&node)) else { return Ok(()) };
+        let (Some(requested), Some(shadow)) = (write.hard_state, self.shadows.get(&node)) else {
+            return Ok(());
+        };
         if requested.rolled_back || !shadow.requested().rolled_back {
             return Ok(());
         }
@@ -302,8 +307,8 @@ impl Logs {
         }
         // If this write sets the flag `behind` again, the node has detected a new loss of data. The flag then counts as durable only after this write
         // is synced.
-        let is_lost_anew =
-            write.hard_state.is_some_and(|requested| requested.rolled_back) && !shadow.requested().rolled_back;
+        let is_lost_anew = write.hard_state.is_some_and(|requested| requested.rolled_back)
+            && !shadow.requested().rolled_back;
         shadow.noted_behind &= !is_lost_anew;
         shadow.pending.push_back(seen);
         Ok(())

@@ -90,7 +90,8 @@ impl Rounds {
                 return Ok(());
             }
             confirmed = confirmed.max(responses.confirmed(leader, membership, |_| true));
-            used = used.min(responses.confirmed(leader, membership, |peer| !responses.doubtful.contains(&peer)));
+            used =
+                used.min(responses.confirmed(leader, membership, |peer| !responses.doubtful.contains(&peer)));
         }
         if confirmed > responses.used {
             responses.used = used.max(responses.used);

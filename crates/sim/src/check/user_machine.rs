@@ -8,7 +8,7 @@ use quorate_raft::types::{Index, NodeId};
 
 use super::violation::Violation;
 use crate::rng::Rng;
-use crate::workload::user_machine::{UserMachine, UserFactory, MAX_STATE_SHOWN_BYTES, ApplyRecord};
+use crate::workload::user_machine::{ApplyRecord, MAX_STATE_SHOWN_BYTES, UserFactory, UserMachine};
 
 /// The recorded replies and states of the user's state machine in one run.
 #[derive(Debug)]
@@ -115,7 +115,8 @@ impl UserMachineCheck {
 
     /// A line of the trace about one command.
     pub(crate) fn describe(&self, record: &ApplyRecord) -> String {
-        let (command, reply) = (self.factory.show(record.command.as_ref()), self.reply(record.reply.as_ref()));
+        let (command, reply) =
+            (self.factory.show(record.command.as_ref()), self.reply(record.reply.as_ref()));
         format!("{} {command} -> {reply}", record.context.entry)
     }
 

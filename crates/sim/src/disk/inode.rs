@@ -129,8 +129,11 @@ impl Inode {
             }
         }
         for (change, _) in self.pending.drain(..) {
-            let effect =
-                if outcome == CrashEffect::Random { rng.below(3) } else { u64::from(outcome == CrashEffect::Lost) };
+            let effect = if outcome == CrashEffect::Random {
+                rng.below(3)
+            } else {
+                u64::from(outcome == CrashEffect::Lost)
+            };
             match change {
                 change if effect == 0 => {
                     self.current.change(&change);

@@ -13,7 +13,7 @@ use std::rc::{Rc, Weak};
 
 use quorate_wal::disk::Disk;
 
-use crate::disk::inode::{Change, Inode, CrashEffect, SECTOR, sectors};
+use crate::disk::inode::{Change, CrashEffect, Inode, SECTOR, sectors};
 use crate::rng::Rng;
 
 /// A handle of a simulated disk. Clones refer to the same disk.
@@ -483,7 +483,8 @@ impl State {
             bytes[at] ^= 1 << self.rng.below(8);
         }
         if self.should_fail(Fault::Misdirect) {
-            let sector_count = (self.inodes[inode].current().len().saturating_sub(bytes.len()) / SECTOR).max(1);
+            let sector_count =
+                (self.inodes[inode].current().len().saturating_sub(bytes.len()) / SECTOR).max(1);
             offset = below(&mut self.rng, sector_count) * SECTOR;
         }
         (offset, bytes)

@@ -10,7 +10,7 @@ use super::FaultInjector;
 use crate::disk::SimDisk;
 use crate::disk::corruption::CORRUPTIONS;
 use crate::node::storage;
-use crate::node::{SimNode, DiskState};
+use crate::node::{DiskState, SimNode};
 use crate::rng::Rng;
 use crate::world::env::Env;
 use crate::world::event::Event;
@@ -19,7 +19,8 @@ impl FaultInjector {
     /// Cuts the power of some nodes and damages entries or a snapshot on their disks. Returns true if any data was damaged.
     pub(super) fn corrupt(&mut self, env: &mut Env, members: &mut BTreeMap<NodeId, SimNode>) -> bool {
         let early = env.now_us < env.profile.faults.damage_from_us;
-        let all_healthy = members.values().all(|member| member.disk_state() == DiskState::Healthy && !member.is_retired());
+        let all_healthy =
+            members.values().all(|member| member.disk_state() == DiskState::Healthy && !member.is_retired());
         if early || env.members_change || !all_healthy || members.len() < 2 {
             return false;
         }

@@ -22,7 +22,7 @@ use quorate_replica::wire;
 use quorate_replica::wire::{ForwardResponse, PeerMessage};
 
 use crate::node::process::FORGED_ROUND;
-use crate::node::{SimNode, DiskState};
+use crate::node::{DiskState, SimNode};
 use crate::rng::Rng;
 use crate::world::env::Env;
 use crate::world::event::Event;
@@ -47,7 +47,12 @@ pub(crate) fn send_burst(
                     (0..len).map(|_| rng.next_u64().to_le_bytes()[0]).collect(),
                 )
             } else {
-                wire::encode(&forge(rng, from, &status, !status.rolled_back && members[to].disk_state() == DiskState::Healthy))
+                wire::encode(&forge(
+                    rng,
+                    from,
+                    &status,
+                    !status.rolled_back && members[to].disk_state() == DiskState::Healthy,
+                ))
             };
             let at_us = env.now_us + rng.below(1_000);
             env.at(at_us, Event::Deliver { from: pid, to: *to, kind, body, sent_us: at_us, cluster });

@@ -6,7 +6,7 @@ use quorate_raft::types::NodeId;
 
 use crate::check::Violation;
 use crate::disk::Fault;
-use crate::node::{SimNode, DiskState};
+use crate::node::{DiskState, SimNode};
 use crate::rng::Rng;
 use crate::world::env::Env;
 
@@ -29,8 +29,15 @@ enum PermanentFault {
     Full,
 }
 
-const ALL: [PermanentFault; 7] =
-    [PermanentFault::Dead, PermanentFault::CutOff, PermanentFault::Deaf, PermanentFault::Mute, PermanentFault::Frozen, PermanentFault::Stuck, PermanentFault::Full];
+const ALL: [PermanentFault; 7] = [
+    PermanentFault::Dead,
+    PermanentFault::CutOff,
+    PermanentFault::Deaf,
+    PermanentFault::Mute,
+    PermanentFault::Frozen,
+    PermanentFault::Stuck,
+    PermanentFault::Full,
+];
 
 impl PermanentFault {
     fn name(self) -> &'static str {
@@ -57,17 +64,18 @@ pub(crate) fn heal(
 ) -> Result<Vec<NodeId>, Violation> {
     env.end_faults();
     let quorum = env.nodes.len() / 2 + 1;
-    let comes_back =
-        |member: &SimNode| matches!(member.disk_state(), DiskState::Healthy | DiskState::Repairing | DiskState::Wiped);
+    let comes_back = |member: &SimNode| {
+        matches!(member.disk_state(), DiskState::Healthy | DiskState::Repairing | DiskState::Wiped)
+    };
     let mut healed: Vec<NodeId> =
         members.iter().filter(|(_, member)| comes_back(member)).map(|(node, _)| *node).collect();
     assert!(healed.len() >= quorum, "damage leaves a quorum of sound disks");
     // Heal all nodes after a membership change, because the quorum might need any of them. Also heal all nodes during a repair,
     // because any of them may hold the only copy of a lost entry.
     // A bootstrap needs all initial members, and a wiped node needs a quorum without it.
-    let repairing = members
-        .values()
-        .any(|member| matches!(member.disk_state(), DiskState::Repairing | DiskState::Wiped) || !member.has_run());
+    let repairing = members.values().any(|member| {
+        matches!(member.disk_state(), DiskState::Repairing | DiskState::Wiped) || !member.has_run()
+    });
     let all = rng.chance(500) || env.members_change || repairing;
     while !all && healed.len() > quorum {
         let one = *rng.pick(&healed).expect("a core has members");

@@ -22,7 +22,7 @@ use crate::check::calm::WARMUP_US;
 use crate::disk::{Fault, SimDisk};
 use crate::faults::heal::isolate;
 use crate::node::clock::TICK_US;
-use crate::node::{SimNode, DiskState, WALL_START_MS};
+use crate::node::{DiskState, SimNode, WALL_START_MS};
 use crate::rng::Rng;
 use crate::runner::profile::SECOND_US;
 use crate::workload::probes::Probes;
@@ -55,7 +55,15 @@ impl FaultInjector {
     /// numbers are injected.
     pub fn new(seed: u64, only: Option<BTreeSet<u64>>) -> FaultInjector {
         let times = Rng::stream(seed, "faults");
-        FaultInjector { seed, rng: times.clone(), times, number: 0, only, lease_attack: None, probes: Probes::default() }
+        FaultInjector {
+            seed,
+            rng: times.clone(),
+            times,
+            number: 0,
+            only,
+            lease_attack: None,
+            probes: Probes::default(),
+        }
     }
 
     /// The number of faults so far, including skipped faults.
@@ -605,8 +613,10 @@ impl FaultInjector {
 
 /// Whether more than half of the nodes still have intact disks if `node` is damaged.
 fn may_damage(members: &BTreeMap<NodeId, SimNode>, node: NodeId) -> bool {
-    let damaged =
-        members.iter().filter(|(other, member)| **other != node && member.disk_state() != DiskState::Healthy).count();
+    let damaged = members
+        .iter()
+        .filter(|(other, member)| **other != node && member.disk_state() != DiskState::Healthy)
+        .count();
     2 * (damaged + 1) < members.len()
 }
 

@@ -6,7 +6,7 @@ use quorate_raft::types::NodeId;
 
 use super::FaultInjector;
 use crate::node::clock::TICK_US;
-use crate::node::{SimNode, DiskState};
+use crate::node::{DiskState, SimNode};
 use crate::world::env::Env;
 use crate::world::event::Event;
 
@@ -30,8 +30,8 @@ impl FaultInjector {
             }
             followers.truncate(members.len() / 2);
         }
-        let is_sound =
-            env.duplicates.is_empty() && members.values().all(|member| member.disk_state() == DiskState::Healthy);
+        let is_sound = env.duplicates.is_empty()
+            && members.values().all(|member| member.disk_state() == DiskState::Healthy);
         for node in &followers {
             let member = members.get_mut(node).expect("followers are members");
             member.on_connection_refused(env, leader);

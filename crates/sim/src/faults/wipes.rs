@@ -9,7 +9,7 @@ use quorate_raft::types::NodeId;
 
 use super::class::{CLASSES, Class};
 use super::may_damage;
-use crate::node::{SimNode, DiskState};
+use crate::node::{DiskState, SimNode};
 use crate::rng::Rng;
 use crate::runner::profile::{Profile, SECOND_US};
 use crate::world::env::Env;
@@ -50,10 +50,13 @@ pub(super) fn wipe(
     node: NodeId,
     down_us: u64,
 ) -> bool {
-    let is_whole =
-        |member: &SimNode| matches!(member.disk_state(), DiskState::Healthy | DiskState::Wiped) && !member.is_retired();
+    let is_whole = |member: &SimNode| {
+        matches!(member.disk_state(), DiskState::Healthy | DiskState::Wiped) && !member.is_retired()
+    };
     // A repair may need the copies on any other disk.
-    if !is_whole(&members[&node]) || members.values().any(|member| member.disk_state() == DiskState::Repairing) {
+    if !is_whole(&members[&node])
+        || members.values().any(|member| member.disk_state() == DiskState::Repairing)
+    {
         return false;
     }
     let others_are_sound =
@@ -85,11 +88,8 @@ pub(crate) fn disturb_bootstrap(env: &mut Env, members: &mut BTreeMap<NodeId, Si
     let Wipes { rng, faults_left, .. } = &mut env.wipes;
     *faults_left -= 1;
     // The coordinator is the most delicate victim.
-    let node = if rng.chance(400) {
-        env.voters[0]
-    } else {
-        *rng.pick(&env.voters).expect("a cluster has members")
-    };
+    let node =
+        if rng.chance(400) { env.voters[0] } else { *rng.pick(&env.voters).expect("a cluster has members") };
     let down_us = *rng.pick(&[1_000, 50_000, SECOND_US]).expect("there are durations");
     if rng.chance(600) && wipe(env, members, node, down_us) {
         return env.count("bootstrap: disk wiped");

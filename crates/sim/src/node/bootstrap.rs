@@ -7,7 +7,7 @@ use quorate_raft::bootstrap::{Bootstrap, BootstrapConfig, Probe, ProbeReply};
 use quorate_raft::types::NodeId;
 use quorate_wal::{DataDir, LogError, NodeRecord};
 
-use super::{SimNode, STOPPED_PAUSE_US};
+use super::{STOPPED_PAUSE_US, SimNode};
 use crate::check::Violation;
 use crate::faults::wipes;
 use crate::runner::profile::SECOND_US;

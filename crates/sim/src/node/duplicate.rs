@@ -9,7 +9,7 @@ use std::collections::BTreeSet;
 
 use quorate_raft::types::NodeId;
 
-use super::{DiskCopy, SimNode, STOPPED_PAUSE_US, DiskState};
+use super::{DiskCopy, DiskState, STOPPED_PAUSE_US, SimNode};
 use crate::check::Violation;
 use crate::node::connections::Connections;
 use crate::node::storage;

@@ -25,7 +25,7 @@ pub use self::clock::TICK_US;
 use crate::check::Violation;
 use crate::disk::SimDisk;
 use crate::node::clock::Clock;
-use crate::node::process::{StartError, Process, Stopped};
+use crate::node::process::{Process, StartError, Stopped};
 use crate::rng::{HASH_START, Rng, hash_word};
 use crate::workload::combined::CombinedMachine;
 use crate::workload::ledger::Ledger;
@@ -347,7 +347,8 @@ impl SimNode {
             until("its disk stands still", self.stalled_until_us),
             until("its clock stands still", self.clock.since_us),
             (rate != 1000).then(|| format!("its clock runs at {rate} of 1000")),
-            self.monotonic.map(|monotonic| format!("its monotonic clock runs at {} of 1000", monotonic.per_mille)),
+            self.monotonic
+                .map(|monotonic| format!("its monotonic clock runs at {} of 1000", monotonic.per_mille)),
             (self.wall_offset_ms != WALL_START_MS).then(|| {
                 let by_ms = self.wall_offset_ms.abs_diff(WALL_START_MS);
                 let way = if self.wall_offset_ms > WALL_START_MS { "ahead" } else { "behind" };
@@ -419,7 +420,9 @@ impl SimNode {
                 env.count("start refused by a failing disk");
                 env.after(STOPPED_PAUSE_US, Event::Restart(node));
             }
-            Err(StartError::Disk(error)) if matches!(self.disk_state, DiskState::Damaged | DiskState::Unreliable) => {
+            Err(StartError::Disk(error))
+                if matches!(self.disk_state, DiskState::Damaged | DiskState::Unreliable) =>
+            {
                 env.log_node(node, || format!("stays down: {error}"));
                 env.count("start refused on a damaged disk");
                 self.retired = true;
@@ -653,7 +656,10 @@ impl SimNode {
         let Some(running) = &self.running else { return Ok(()) };
         self.compactions += 1;
         let is_due = self.was_repaired || self.compactions.is_multiple_of(COMPACTION_CHECK_INTERVAL);
-        if !is_due || self.disk_was_unreliable || matches!(self.disk_state, DiskState::Damaged | DiskState::Unreliable) {
+        if !is_due
+            || self.disk_was_unreliable
+            || matches!(self.disk_state, DiskState::Damaged | DiskState::Unreliable)
+        {
             return Ok(());
         }
         let fork = self.disk.fork(Rng::new(1));

@@ -147,10 +147,14 @@ impl Profile {
                 )
             },
             priorities: draw_priorities(&mut Rng::stream(seed, "priorities")),
-            faults: FaultRates::draw(&mut rng, leases.draw_attack_weight(&mut Rng::stream(seed, "ambush")), faulty_us)
-                .with_forgery(&mut Rng::stream(seed, "hostile"))
-                .with_members_or_damage(&mut Rng::stream(seed, "members"))
-                .with_divergent_logs(&mut Rng::stream(seed, "foreign logs")),
+            faults: FaultRates::draw(
+                &mut rng,
+                leases.draw_attack_weight(&mut Rng::stream(seed, "ambush")),
+                faulty_us,
+            )
+            .with_forgery(&mut Rng::stream(seed, "hostile"))
+            .with_members_or_damage(&mut Rng::stream(seed, "members"))
+            .with_divergent_logs(&mut Rng::stream(seed, "foreign logs")),
             upgrade: Rng::stream(seed, "upgrade").below(2) * seed,
         };
         let mut rng = Rng::stream(seed, "calm");

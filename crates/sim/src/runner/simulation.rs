@@ -11,7 +11,7 @@ use quorate_replica::state_machine::{Codec, Context, MIN_FEATURE_LEVEL, StateMac
 use crate::rng::Rng;
 use crate::runner::outcome::{RunOutcome, run_to_end};
 use crate::runner::profile::{Profile, SECOND_US};
-use crate::workload::user_machine::{FailedCheck, ApplyResult, UserFactory, Machine};
+use crate::workload::user_machine::{ApplyResult, FailedCheck, Machine, UserFactory};
 use crate::world::trace::{LEGEND, Trace, TraceMode};
 use crate::world::{Report, World};
 

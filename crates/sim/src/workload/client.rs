@@ -19,7 +19,7 @@ use crate::workload::ledger::{Append, Appended, Ledger, SHARED};
 use crate::workload::request::{
     CLIENT_DELAY_US, ClientId, Request, RequestKind, RequestName, Response, ResponseKind,
 };
-use crate::workload::user_machine::{UserFactory, CommandGenerator};
+use crate::workload::user_machine::{CommandGenerator, UserFactory};
 use crate::world::env::Env;
 use crate::world::event::Event;
 
@@ -463,7 +463,8 @@ impl Client {
     /// write can never be applied; to test that guarantee, the client then sometimes abandons the request id.
     fn on_not_accepted(&mut self, env: &mut Env) {
         self.copies.1 += 1;
-        let Activity::Proposing(CommandEnvelope { kind: CommandKind::User, body, .. }) = &self.activity else {
+        let Activity::Proposing(CommandEnvelope { kind: CommandKind::User, body, .. }) = &self.activity
+        else {
             return self.pause(env);
         };
         if self.copies.0 != self.copies.1 || !self.rng.chance(100) {

@@ -8,7 +8,7 @@ use quorate_raft::types::NodeId;
 use quorate_replica::state_machine::{Codec, Context, DecodeError, Snapshot, StateMachine};
 
 use crate::workload::ledger::{Append, Appended, Ledger};
-use crate::workload::user_machine::{UserMachine, UserFactory};
+use crate::workload::user_machine::{UserFactory, UserMachine};
 
 /// The built-in test state machine (`Ledger`), combined with the user's state machine if there is one.
 pub(crate) struct CombinedMachine {

@@ -12,7 +12,7 @@ use crate::check::Violation;
 use crate::node::SimNode;
 use crate::workload::combined::Combined;
 use crate::workload::ledger::{Append, Appended};
-use crate::workload::request::{Request, RequestKind, RequestName, Response, ResponseKind, PROBES};
+use crate::workload::request::{PROBES, Request, RequestKind, RequestName, Response, ResponseKind};
 use crate::world::env::Env;
 
 /// A request that appends `value` to the list of the probes. Requests with the same value share an idempotency key.

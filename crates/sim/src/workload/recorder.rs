@@ -10,7 +10,7 @@ use quorate_machine::{Command, Reply, Trigger};
 
 use crate::check::Violation;
 use crate::check::jobs::is_job;
-use crate::check::linearizable::history::{Output, Call, Event, History, Kind, Object, Phase, InstanceState};
+use crate::check::linearizable::history::{Call, Event, History, InstanceState, Kind, Object, Output, Phase};
 use crate::check::linearizable::search;
 use crate::workload::ledger::{Append, Appended, Ledger};
 use crate::workload::request::ClientId;

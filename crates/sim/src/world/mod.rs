@@ -21,7 +21,7 @@ use crate::disk::SimDisk;
 use crate::faults::FaultInjector;
 use crate::faults::heal;
 use crate::node::clock::TICK_US;
-use crate::node::{Frame, SimNode, DiskState, bootstrap};
+use crate::node::{DiskState, Frame, SimNode, bootstrap};
 use crate::rng::{Rng, hash_word};
 use crate::runner::coverage;
 use crate::runner::profile::{Profile, SECOND_US};
@@ -95,7 +95,9 @@ pub enum SelfTest {
 impl SelfTest {
     /// The kind with this [`name`](Self::name).
     pub fn named(name: &str) -> Option<SelfTest> {
-        [SelfTest::Panic, SelfTest::Safety, SelfTest::Liveness].into_iter().find(|self_test| self_test.name() == name)
+        [SelfTest::Panic, SelfTest::Safety, SelfTest::Liveness]
+            .into_iter()
+            .find(|self_test| self_test.name() == name)
     }
 
     /// The name on the command line.

@@ -1,7 +1,7 @@
 //! Tests of the linearizability checker: it agrees with brute force, decides the textbook cases, and respects its step limit.
 
 use quorate_sim::check::linearizable::brute_force;
-use quorate_sim::check::linearizable::history::{Output, Call, History, Kind, Object};
+use quorate_sim::check::linearizable::history::{Call, History, Kind, Object, Output};
 use quorate_sim::check::linearizable::random::{self, HistoryShape};
 use quorate_sim::check::linearizable::search::{Verdict, check_history};
 use quorate_sim::rng::Rng;
@@ -112,8 +112,13 @@ fn the_search_agrees_with_trying_every_order_on_ten_thousand_small_histories() {
 
 #[test]
 fn a_large_honest_history_is_linearizable_and_a_forged_one_is_not() {
-    let shape =
-        HistoryShape { operations: 2_000, clients: 20, objects: 10, unknown_per_mille: 10, refused_per_mille: 10 };
+    let shape = HistoryShape {
+        operations: 2_000,
+        clients: 20,
+        objects: 10,
+        unknown_per_mille: 10,
+        refused_per_mille: 10,
+    };
     for seed in 0..5 {
         let mut rng = Rng::stream(seed, "large histories");
         let history = random::valid(&mut rng, shape);

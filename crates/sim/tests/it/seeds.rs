@@ -144,7 +144,8 @@ fn older_copies_of_disks_lose_nothing() {
             if copies.contains(class) { 10 } else { u64::from(others.contains(class)) * 2 }
         };
         let weights = CLASSES.iter().map(is_injected).collect();
-        let faults = FaultRates { weights, pause_us: SECOND_US / 2, damage_from_us: 0, ..drawn.faults.clone() };
+        let faults =
+            FaultRates { weights, pause_us: SECOND_US / 2, damage_from_us: 0, ..drawn.faults.clone() };
         let nodes = 3 + seed % 3;
         let profile = Profile { calm: false, nodes, clients: 3, faults, ..drawn }.lasting(20 * SECOND_US);
         sum.add(&check_world(seed, World::with_profile(seed, profile, TraceMode::Off)));

@@ -147,8 +147,7 @@ fn jars(bug: Bug) -> Simulation<Jar> {
         let number = made.fetch_add(1, Ordering::Relaxed);
         Jar { bug, number, coins: 0, commands: 0, secret: 0, empty_at_ms: 0 }
     };
-    let put =
-        move |rng: &mut Rng| Put { coins: rng.below(1000), forgets: bug == Bug::LossyCommand };
+    let put = move |rng: &mut Rng| Put { coins: rng.below(1000), forgets: bug == Bug::LossyCommand };
     Simulation::new(jar, put).seeds(1..=8)
 }
 
@@ -267,7 +266,8 @@ fn a_failure_names_the_seed_first_and_last_and_how_to_repeat_it() {
 #[test]
 fn a_machine_that_takes_from_outside_is_told_so() {
     let failure = check(Bug::NondeterministicReply, 11, "same reply");
-    let record = failure.to_string().contains("it ends otherwise, so the machine takes something from outside");
+    let record =
+        failure.to_string().contains("it ends otherwise, so the machine takes something from outside");
     assert_eq!(record, !failure.repeats, "{failure}");
 }
 

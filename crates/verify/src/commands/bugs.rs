@@ -29,7 +29,8 @@ pub(crate) fn run(args: &Args) -> anyhow::Result<ExitCode> {
     patches.retain(|patch| args.names.is_empty() || args.names.contains(&patch.name));
 
     let workspace = bugs::workspace_root();
-    let target = std::path::absolute(args.target_dir.clone().unwrap_or_else(|| workspace.join("target/bugs")))?;
+    let target =
+        std::path::absolute(args.target_dir.clone().unwrap_or_else(|| workspace.join("target/bugs")))?;
     // A fixed path lets the compiler reuse its incremental state.
     let copy = target.join("workspace");
     if copy.exists() {
@@ -41,7 +42,8 @@ pub(crate) fn run(args: &Args) -> anyhow::Result<ExitCode> {
     for patch in &patches {
         let elapsed_ms = super::stopwatch();
         let file = copy.join(&patch.file);
-        let original = fs::read_to_string(&file).with_context(|| format!("cannot read {}", file.display()))?;
+        let original =
+            fs::read_to_string(&file).with_context(|| format!("cannot read {}", file.display()))?;
         fs::write(&file, patch.apply(&original)?)?;
         let binary = build(&copy, &target).with_context(|| format!("cannot build with {}", patch.name))?;
         fs::write(&file, original)?;
@@ -55,7 +57,8 @@ pub(crate) fn run(args: &Args) -> anyhow::Result<ExitCode> {
         let mut is_caught = seed.is_some();
         if let Some((options, check)) = &patch.explorer {
             let is_found = fails_with(&binary, &format!("explore {options}"), check)?;
-            result += if is_found { ", and by the model checker" } else { ", and MISSED by the model checker" };
+            result +=
+                if is_found { ", and by the model checker" } else { ", and MISSED by the model checker" };
             is_caught &= is_found;
         }
         missed += usize::from(!is_caught);
@@ -98,7 +101,8 @@ fn build(workspace: &Path, target: &Path) -> anyhow::Result<PathBuf> {
 
 /// Tries the recorded seeds, and then others, because any change to the protocol or the workload changes the run of every seed.
 fn find_seed(binary: &Path, patch: &BugPatch, max_seed: u64) -> anyhow::Result<Option<u64>> {
-    let catches = |seed| fails_with(binary, &format!("sweep --no-corpus --seeds 1 --from {seed}"), &patch.check);
+    let catches =
+        |seed| fails_with(binary, &format!("sweep --no-corpus --seeds 1 --from {seed}"), &patch.check);
     for seed in &patch.seeds {
         if catches(*seed)? {
             return Ok(Some(*seed));

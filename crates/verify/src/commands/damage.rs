@@ -24,7 +24,12 @@ pub(crate) fn run(args: &Args) -> ExitCode {
     println!("| corrupt copies | patterns | recovered | safely unavailable |");
     println!("|---|---|---|---|");
     for (corrupt, row) in rows.iter().enumerate() {
-        println!("| {corrupt} | {} | {} | {} |", row.recovered + row.unavailable, row.recovered, row.unavailable);
+        println!(
+            "| {corrupt} | {} | {} | {} |",
+            row.recovered + row.unavailable,
+            row.recovered,
+            row.unavailable
+        );
     }
     let recovered: u32 = rows.iter().map(|row| row.recovered).sum();
     let unavailable: u32 = rows.iter().map(|row| row.unavailable).sum();

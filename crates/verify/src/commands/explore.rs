@@ -98,7 +98,8 @@ enum ChangeKind {
 
 impl Args {
     fn bounds(&self) -> Bounds {
-        let allows = |kind| self.changes > 0 && (self.change_kinds.is_empty() || self.change_kinds.contains(&kind));
+        let allows =
+            |kind| self.changes > 0 && (self.change_kinds.is_empty() || self.change_kinds.contains(&kind));
         let (start, nodes, terms) = match (self.figure_8, self.elected) {
             (true, _) => (Start::Figure8, 5, self.terms.max(4)),
             (false, true) => (Start::Elected, self.nodes, self.terms),
@@ -142,8 +143,12 @@ pub(crate) fn run(args: &Args) -> ExitCode {
     if args.levels {
         search.on_level(Box::new(|depth, states| println!("{states} states within {depth} steps")));
     }
-    let SearchResult { outcome, states, actions, depth, widest, tables: (nodes, messages), bytes } = search.run();
-    println!("{states} states in {} ms; {actions} transitions, depth {depth}, widest level {widest}", elapsed_ms());
+    let SearchResult { outcome, states, actions, depth, widest, tables: (nodes, messages), bytes } =
+        search.run();
+    println!(
+        "{states} states in {} ms; {actions} transitions, depth {depth}, widest level {widest}",
+        elapsed_ms()
+    );
     println!("{nodes} node states, {messages} messages, {bytes} bytes");
     match outcome {
         SearchOutcome::Complete => {

@@ -57,6 +57,11 @@ fn timed(label: &str, history: &History) -> Verdict {
         Verdict::Broken { .. } => "not linearizable",
         Verdict::Undecided { .. } => "undecided",
     };
-    println!("{label} history: {result}, {} objects, {} steps, {} ms", effort.objects, effort.steps, elapsed_ms());
+    println!(
+        "{label} history: {result}, {} objects, {} steps, {} ms",
+        effort.objects,
+        effort.steps,
+        elapsed_ms()
+    );
     verdict
 }

@@ -15,7 +15,9 @@ pub(crate) struct Args {
 }
 
 pub(crate) fn run(&Args { seeds, from }: &Args) -> ExitCode {
-    println!("time from the partition to the next commit, in maximum election timeouts; {seeds} seeds from {from}");
+    println!(
+        "time from the partition to the next commit, in maximum election timeouts; {seeds} seeds from {from}"
+    );
     println!("| partition | p50 | p90 | p99 | max | no commit within {MAX_TIMEOUTS} |");
     println!("|---|---|---|---|---|---|");
     for partition in PARTITIONS {
@@ -31,7 +33,8 @@ pub(crate) fn run(&Args { seeds, from }: &Args) -> ExitCode {
         }
         downtimes.sort_unstable();
         let never = downtimes.iter().filter(|downtime| **downtime == u64::MAX).count();
-        let [p50, p90, p99, max] = [50, 90, 99, 100].map(|percent| in_timeouts(percentile(&downtimes, percent)));
+        let [p50, p90, p99, max] =
+            [50, 90, 99, 100].map(|percent| in_timeouts(percentile(&downtimes, percent)));
         println!("| {} | {p50} | {p90} | {p99} | {max} | {never} |", partition.name());
     }
     ExitCode::SUCCESS

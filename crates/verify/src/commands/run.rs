@@ -111,7 +111,11 @@ fn print_trace(world: &World, max_lines: usize) {
 
 fn summary(profile: &Profile) -> String {
     let Profile { nodes, clients, faulty_us, .. } = profile;
-    format!("{nodes} nodes, {clients} clients, faults until {}; {}", seconds(*faulty_us), profile.drawn().join(", "))
+    format!(
+        "{nodes} nodes, {clients} clients, faults until {}; {}",
+        seconds(*faulty_us),
+        profile.drawn().join(", ")
+    )
 }
 
 fn seconds(us: u64) -> String {

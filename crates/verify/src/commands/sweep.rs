@@ -67,7 +67,9 @@ pub(crate) fn run(args: &Args) -> anyhow::Result<ExitCode> {
     let failure = in_order(
         args.threads.get(),
         seeds.saturating_add(corpus_len),
-        |started| started >= corpus_len && args.minutes.is_some_and(|minutes| elapsed_ms() / 60_000 >= minutes),
+        |started| {
+            started >= corpus_len && args.minutes.is_some_and(|minutes| elapsed_ms() / 60_000 >= minutes)
+        },
         |number| (number, run_to_end(&mut config(number).world(TraceMode::Off))),
         |(number, outcome)| match outcome {
             RunOutcome::Passed(report) => {
@@ -94,7 +96,9 @@ pub(crate) fn run(args: &Args) -> anyhow::Result<ExitCode> {
         println!("not saved: the failure is a self-test");
     } else {
         match save(&directory, &config, &outcome) {
-            Ok(path) => println!("saved to {}; the tests fail until it passes and has an analysis", path.display()),
+            Ok(path) => {
+                println!("saved to {}; the tests fail until it passes and has an analysis", path.display())
+            }
             Err(error) => println!("not saved: {}: {error}", directory.display()),
         }
     }

@@ -66,7 +66,8 @@ impl Model {
         let State { nodes, messages, snapshots, committed, leaders, left, .. } = &*state;
         let nodes = nodes.iter().map(|node| self.tables.locals.fingerprint(*node));
         let messages = messages.iter().map(|message| self.message_fingerprint(*message));
-        let snapshots = snapshots.iter().map(|snapshot| self.tables.snapshots.fingerprint(u32::from(*snapshot)));
+        let snapshots =
+            snapshots.iter().map(|snapshot| self.tables.snapshots.fingerprint(u32::from(*snapshot)));
         let leaders = (1..).zip(leaders).map(|(term, leader)| leader_fingerprint(term, *leader));
         let rest = [self.tables.lists.fingerprint(u32::from(*committed)), budget_fingerprint(*left)];
         let all = nodes.chain(messages).chain(snapshots).chain(leaders).chain(rest);
@@ -119,7 +120,9 @@ impl Model {
             }
             if leads && left.changes > 0 {
                 let mut change_requests = Vec::new();
-                self.bounds.topology.change_requests(self.tables.members(summary.members), &mut change_requests);
+                self.bounds
+                    .topology
+                    .change_requests(self.tables.members(summary.members), &mut change_requests);
                 actions.extend(change_requests.iter().map(|request| Action::Change(node, *request)));
             }
         }

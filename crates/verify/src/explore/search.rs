@@ -192,7 +192,9 @@ impl Search {
                 }
             }
             self.actions += 1;
-            let Ok(origin) = u8::try_from(place) else { return Err(SearchOutcome::Limit("actions in a state")) };
+            let Ok(origin) = u8::try_from(place) else {
+                return Err(SearchOutcome::Limit("actions in a state"));
+            };
             if next.messages.len() > MAX_MESSAGES {
                 return Err(SearchOutcome::Limit("messages in flight"));
             }
@@ -214,7 +216,11 @@ impl Search {
         if self.seen.len() as u64 >= self.limits.max_states {
             return Err(SearchOutcome::Limit("states"));
         }
-        if self.model.tables().is_full() { Err(SearchOutcome::Limit("distinct messages and logs")) } else { Ok(()) }
+        if self.model.tables().is_full() {
+            Err(SearchOutcome::Limit("distinct messages and logs"))
+        } else {
+            Ok(())
+        }
     }
 
     /// Queues `state` for the next level of the breadth-first search, unless the search has already seen this state.

@@ -65,7 +65,8 @@ impl Model {
     /// The state in which the cluster starts.
     pub fn start(&mut self) -> State {
         let Bounds { topology, start, terms, budgets, .. } = self.bounds;
-        let nodes = topology.ids().map(|id| self.tables.local_number(&ModelNode::new(id, topology))).collect();
+        let nodes =
+            topology.ids().map(|id| self.tables.local_number(&ModelNode::new(id, topology))).collect();
         let mut state = State {
             messages: Vec::new(),
             snapshots: Vec::new(),

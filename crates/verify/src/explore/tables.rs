@@ -14,7 +14,7 @@ use crate::explore::members;
 use crate::explore::node::ModelNode;
 use crate::explore::snapshot::Snapshot;
 use crate::explore::state::State;
-use crate::explore::summary::{NodeSummary, Enabled};
+use crate::explore::summary::{Enabled, NodeSummary};
 
 /// The interned components of all cluster states that the model checker has seen: node states, messages, entries, logs, memberships and snapshots.
 #[derive(Default)]

@@ -56,7 +56,8 @@ impl Topology {
         }
         if promote {
             let waits = |node: &&NodeId| !members.promotions.contains_key(node);
-            change_requests.extend(members.learners.iter().filter(waits).map(|node| ChangeRequest::Promote(*node)));
+            change_requests
+                .extend(members.learners.iter().filter(waits).map(|node| ChangeRequest::Promote(*node)));
         }
         if remove {
             change_requests.extend(members.members().into_iter().map(ChangeRequest::Remove));

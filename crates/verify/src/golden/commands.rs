@@ -7,7 +7,7 @@ use quorate_raft::ready::Input;
 use quorate_raft::types::{EntryId, NodeId};
 
 use super::cluster::Cluster;
-use super::wire::{Filter, Action};
+use super::wire::{Action, Filter};
 use quorate_sim::node::WALL_START_MS;
 
 /// Executes one line of a golden script.

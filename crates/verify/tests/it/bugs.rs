@@ -12,7 +12,8 @@ fn every_patch_applies() {
     assert!(patches.len() >= 20, "only {} patches", patches.len());
     for patch in patches {
         let path = bugs::workspace_root().join(&patch.file);
-        let source = fs::read_to_string(&path).unwrap_or_else(|error| panic!("{}: {}: {error}", patch.name, path.display()));
+        let source = fs::read_to_string(&path)
+            .unwrap_or_else(|error| panic!("{}: {}: {error}", patch.name, path.display()));
         assert!(patch.apply(&source).unwrap() != source, "{} changes nothing", patch.name);
     }
 }

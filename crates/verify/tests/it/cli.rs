@@ -27,7 +27,11 @@ fn the_exit_code_names_the_kind_of_failure() {
     check(&format!("run {SHORT} --self-test panic"), 10, &["panic: self-test", "exit code 10"]);
     check(&format!("run {SHORT} --self-test safety"), 11, &["safety: self-test", "exit code 11"]);
     check(&format!("run {SHORT} --self-test liveness"), 12, &["liveness: self-test", "exit code 12"]);
-    check(&format!("shrink {SHORT} --self-test liveness"), 12, &["--only 5 --self-test liveness", "exit code 12"]);
+    check(
+        &format!("shrink {SHORT} --self-test liveness"),
+        12,
+        &["--only 5 --self-test liveness", "exit code 12"],
+    );
     check(&format!("shrink {SHORT}"), 0, &["nothing to shrink"]);
     check(&format!("determinism {SHORT}"), 0, &["all checks passed"]);
 }
@@ -101,7 +105,11 @@ fn a_failing_run_is_added_to_the_corpus_and_then_runs_first() {
 #[test]
 fn a_self_test_is_not_added_to_the_default_corpus() {
     check("sweep --seeds 1 --until 6s --self-test safety --no-corpus", 11, &["not saved: --no-corpus"]);
-    check("sweep --seeds 1 --until 6s --self-test safety --standard", 11, &["not saved: the failure is a self-test"]);
+    check(
+        "sweep --seeds 1 --until 6s --self-test safety --standard",
+        11,
+        &["not saved: the failure is a self-test"],
+    );
 }
 
 #[test]

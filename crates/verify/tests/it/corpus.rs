@@ -7,7 +7,8 @@ use quorate_sim::world::trace::TraceMode;
 use quorate_verify::corpus::{self, CorpusEntry};
 use quorate_verify::run_config::RunConfig;
 
-const ANALYSIS: &str = "analysis:\nA node forgot its vote when it lost power,\nbecause the vote was never written.\n";
+const ANALYSIS: &str =
+    "analysis:\nA node forgot its vote when it lost power,\nbecause the vote was never written.\n";
 
 fn parse(text: &str) -> anyhow::Result<CorpusEntry> {
     CorpusEntry::parse(Path::new("corpus/seed-7.txt"), text)
@@ -33,7 +34,10 @@ fn every_corpus_run_passes_and_has_an_analysis() {
 #[test]
 fn an_analysis_is_required() {
     let entry = parse(&format!("run --seed 7\nfailure safety: x\ncommit c\ndate d\n\n{ANALYSIS}")).unwrap();
-    assert_eq!(entry.analysis, "A node forgot its vote when it lost power, because the vote was never written.");
+    assert_eq!(
+        entry.analysis,
+        "A node forgot its vote when it lost power, because the vote was never written."
+    );
     entry.require_analysis().unwrap();
     assert_rejected("run --seed 7\n", "corpus/seed-7.txt has no analysis");
     assert_rejected("run --seed 7\nanalysis:\n# A comment.\nfixed\n", "describe the cause");

@@ -6,7 +6,7 @@ use std::collections::BTreeSet;
 use quorate_verify::explore::action::Action;
 use quorate_verify::explore::fingerprint::{Fingerprints, Insert, fingerprint};
 use quorate_verify::explore::model::{Bounds, Start};
-use quorate_verify::explore::search::{SearchOutcome, SearchResult, Limits, Search};
+use quorate_verify::explore::search::{Limits, Search, SearchOutcome, SearchResult};
 use quorate_verify::explore::state::{Budgets, State};
 use quorate_verify::explore::topology::{Changes, Topology};
 
@@ -31,11 +31,17 @@ fn explore(bounds: Bounds) -> SearchResult {
 fn every_state_of_a_small_cluster_keeps_all_rules() {
     let single = bounds(1, 3, 2, 2);
     let single = Bounds { budgets: Budgets { heartbeats: 1, ..single.budgets }, ..single };
-    for (bounds, states, depth) in
-        [(bounds(3, 1, 1, 1), 48_532, 23), (with_duplicates(bounds(3, 1, 1, 1)), 43_621, 24), (single, 1_087, 16)]
-    {
+    for (bounds, states, depth) in [
+        (bounds(3, 1, 1, 1), 48_532, 23),
+        (with_duplicates(bounds(3, 1, 1, 1)), 43_621, 24),
+        (single, 1_087, 16),
+    ] {
         let found = explore(bounds);
-        assert_eq!((found.outcome, found.states, found.depth), (SearchOutcome::Complete, states, depth), "{bounds:?}");
+        assert_eq!(
+            (found.outcome, found.states, found.depth),
+            (SearchOutcome::Complete, states, depth),
+            "{bounds:?}"
+        );
     }
 }
 
@@ -86,7 +92,11 @@ fn every_state_with_snapshots_transfers_or_changes_keeps_all_rules() {
         (changing(elected(2, 1, taken), 0, REMOVE), 1_271, 13),
     ] {
         let found = explore(bounds);
-        assert_eq!((found.outcome, found.states, found.depth), (SearchOutcome::Complete, states, depth), "{bounds:?}");
+        assert_eq!(
+            (found.outcome, found.states, found.depth),
+            (SearchOutcome::Complete, states, depth),
+            "{bounds:?}"
+        );
     }
 }
 

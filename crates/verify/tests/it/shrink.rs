@@ -95,7 +95,10 @@ fn a_plain_run_has_ordinary_limits_and_no_lasting_fault() {
     let plain = RunConfig { knobs: Some(BTreeSet::new()), ..RunConfig::new(5) };
     assert_eq!(plain.changed_knobs(), Vec::<&str>::new());
     assert!(!RunConfig::new(5).changed_knobs().is_empty(), "a seed turns knobs");
-    let one = RunConfig { knobs: Some(BTreeSet::from([RunConfig::new(5).changed_knobs()[0]])), ..RunConfig::new(5) };
+    let one = RunConfig {
+        knobs: Some(BTreeSet::from([RunConfig::new(5).changed_knobs()[0]])),
+        ..RunConfig::new(5)
+    };
     assert_eq!(one.changed_knobs().len(), 1);
 }
 

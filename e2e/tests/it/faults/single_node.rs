@@ -8,7 +8,7 @@ use quorate_api::instance::Instance;
 use quorate_e2e::fault::process::{DiskFault, Tracer, pause, signal};
 use quorate_e2e::fault::proxy::Rule;
 use quorate_e2e::{BOUND, Cluster, Network, Options, http_answer, http_ask};
-use quorate_sim::check::linearizable::history::{Output, Call};
+use quorate_sim::check::linearizable::history::{Call, Output};
 
 use crate::workload::history::standing;
 use crate::workload::load::{Load, connect_patiently};

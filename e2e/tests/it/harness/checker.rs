@@ -1,7 +1,7 @@
 //! Proves that the linearizability check finds errors: the test changes answers of a real run, one at a time, and the check must notice each.
 
 use quorate_e2e::Cluster;
-use quorate_sim::check::linearizable::history::{Output, Call, Operation, Phase, InstanceState};
+use quorate_sim::check::linearizable::history::{Call, InstanceState, Operation, Output, Phase};
 
 use crate::workload::history::Record;
 use crate::workload::load::Load;
@@ -63,7 +63,8 @@ async fn one_forged_answer_in_the_history_of_real_processes_is_noticed() {
         Some(Output::InstanceState(None))
     });
     caught(&record, "a read of what never was", |_, operation| {
-        let Some(Output::InstanceState(Some(seen))) = operation.completion.as_ref().map(|answered| &answered.output)
+        let Some(Output::InstanceState(Some(seen))) =
+            operation.completion.as_ref().map(|answered| &answered.output)
         else {
             return None;
         };
@@ -81,7 +82,7 @@ async fn one_forged_answer_in_the_history_of_real_processes_is_noticed() {
         moved.then_some(Output::Refused)
     });
     caught(&record, "a rejected proposal that moved the instance", |_, operation| {
-        let Output::Rejected(Some(there)) = operation.completion.as_ref()?.answer else { return None };
+        let Output::Rejected(Some(there)) = operation.completion.as_ref()?.output else { return None };
         Some(Output::Moved(standing(there.revision + 1)))
     });
 }

@@ -12,7 +12,7 @@ use quorate_api::history::HistoryKind;
 use quorate_api::instance::CreateInstance;
 use quorate_api::proposal::{Expect, Propose};
 use quorate_client::{Client, ListQuery, RequestId, RetryPolicy, WriteOptions, random_id};
-use quorate_sim::check::linearizable::history::{Output, Call};
+use quorate_sim::check::linearizable::history::{Call, Output};
 
 use crate::workload::history::{EVENTS, Process, Recorder, standing, told_of_creation, told_of_proposal};
 use crate::workload::load::{connect, connect_with, pause, with_key};

@@ -14,7 +14,7 @@ use quorate_api::outcome::{self, Outcome};
 use quorate_api::problem::{ProblemCode, WasApplied};
 use quorate_client::{Client, ClientError};
 use quorate_sim::check::linearizable::history::{
-    Output, Call, Event, History, Kind, Object, Operation, Phase, InstanceState,
+    Call, Event, History, InstanceState, Kind, Object, Operation, Output, Phase,
 };
 use quorate_sim::check::linearizable::search::{Effort, Verdict, check_history};
 

@@ -1,7 +1,7 @@
 //! A brute-force linearizability checker that tries every order of a history. It is simple enough to trust, but works only for a few
 //! operations. Tests compare `search.rs` with it.
 
-use crate::check::linearizable::history::{Output, History, Operation};
+use crate::check::linearizable::history::{History, Operation, Output};
 use crate::check::linearizable::reference::{Objects, is_consistent};
 
 /// Whether some order of all operations explains every answer.

@@ -1,6 +1,6 @@
 //! The sequential model of each object for the linearizability search: a compact state that is cheap to copy and compare, and its transitions.
 
-use crate::check::linearizable::history::{Output, Call, Event, Kind, Phase, InstanceState};
+use crate::check::linearizable::history::{Call, Event, InstanceState, Kind, Output, Phase};
 use crate::rng::{HASH_START, hash_word};
 
 /// The state of one register, counter, list or instance in the model that the linearizability checker uses.

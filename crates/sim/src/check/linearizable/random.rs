@@ -3,7 +3,7 @@
 
 use std::collections::BTreeMap;
 
-use crate::check::linearizable::history::{Output, Call, Event, History, Kind, Object, Phase, InstanceState};
+use crate::check::linearizable::history::{Call, Event, History, InstanceState, Kind, Object, Output, Phase};
 use crate::check::linearizable::reference::Objects;
 use crate::rng::Rng;
 
@@ -103,7 +103,8 @@ pub fn forge(rng: &mut Rng, history: &mut History) -> bool {
             Output::Moved(instance.unwrap_or(InstanceState { phase: Phase::Init, revision: 1 }))
         }
         Output::InstanceState(instance) => Output::InstanceState(
-            instance.map(|instance| InstanceState { revision: instance.revision.saturating_sub(1), ..instance }),
+            instance
+                .map(|instance| InstanceState { revision: instance.revision.saturating_sub(1), ..instance }),
         ),
     };
     history.forge(*place, forged);

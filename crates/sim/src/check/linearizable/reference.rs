@@ -3,7 +3,7 @@
 
 use std::collections::BTreeMap;
 
-use crate::check::linearizable::history::{Output, Call, Event, Kind, Object, Phase, InstanceState};
+use crate::check::linearizable::history::{Call, Event, InstanceState, Kind, Object, Output, Phase};
 
 /// The current values of the registers, lists, counters and instances in a linearizability test. This is a single copy, without replication.
 #[derive(Clone, Debug, Default)]

@@ -11,7 +11,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use crate::check::linearizable::history::{Output, Call, History, Kind, Object, Operation, Phase};
+use crate::check::linearizable::history::{Call, History, Kind, Object, Operation, Output, Phase};
 use crate::check::linearizable::model::State;
 use crate::check::violation::Violation;
 

@@ -37,7 +37,7 @@ use crate::node::clock::{Clock, Timer};
 use crate::node::config;
 use crate::node::levels;
 use crate::node::storage;
-use crate::runner::counters::{count_fact, admin_counter};
+use crate::runner::counters::{admin_counter, count_fact};
 use crate::workload::combined::CombinedMachine;
 use crate::workload::ledger::Ledger;
 use crate::workload::request::{CLIENT_DELAY_US, Request, RequestKind, Response, ResponseKind};

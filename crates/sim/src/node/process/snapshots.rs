@@ -15,7 +15,7 @@ use quorate_wal::{
 use crate::check::Violation;
 use crate::disk::SimDisk;
 use crate::node::levels;
-use crate::node::process::{StartError, Process, Stopped};
+use crate::node::process::{Process, StartError, Stopped};
 use crate::node::storage;
 use crate::world::env::Env;
 use crate::world::event::{Event, Work};

@@ -8,55 +8,101 @@
 
 #![forbid(unsafe_code)]
 
+#[path = "store/indexes.rs"]
 mod agenda;
+#[path = "command/any_object.rs"]
 mod any_object;
+#[path = "../../definition/src/syntax/canonical.rs"]
 mod canonical;
+#[path = "command/error.rs"]
 mod check_error;
 mod command;
+#[path = "apply/condition.rs"]
 mod condition;
+#[path = "../../definition/src/expr/data.rs"]
 mod data;
+#[path = "../../definition/src/definition.rs"]
 mod definition;
+#[path = "../../definition/src/diagnostic.rs"]
 mod diagnostic;
+#[path = "../../definition/src/diagram.rs"]
 pub mod diagram;
+#[path = "../../definition/src/check/draft.rs"]
 mod draft;
+#[path = "../../definition/src/expr/eval.rs"]
 mod expression;
+#[path = "store/feed.rs"]
 mod feed;
+#[path = "../../definition/src/check/fields.rs"]
 mod fields;
+#[path = "apply/fire.rs"]
 mod fire;
+#[path = "../../definition/src/syntax/format.rs"]
 mod format;
+#[path = "../../definition/src/hash.rs"]
 mod hash;
+#[path = "store/instance.rs"]
 mod instance;
+#[path = "../../definition/src/syntax/json.rs"]
 mod json;
+#[path = "../../definition/src/check/keys.rs"]
 mod keys;
 mod limits;
+#[path = "../../definition/src/check/lint.rs"]
 mod lint;
+#[path = "store/machine.rs"]
 mod machine;
+#[path = "../../definition/src/check/members.rs"]
 mod members;
+#[path = "../../definition/src/meter.rs"]
 mod meter;
+#[path = "apply/migration.rs"]
 mod migration;
+#[path = "../../definition/src/names.rs"]
 mod names;
+#[path = "../../definition/src/parse.rs"]
 mod parse;
+#[path = "../../definition/src/expr/parser.rs"]
 mod parse_expression;
+#[path = "apply/payload.rs"]
 mod payload;
+#[path = "store/principals.rs"]
 mod principals;
+#[path = "apply/signed.rs"]
 mod propose_signed;
+#[path = "store/query.rs"]
 mod query;
+#[path = "command/reason.rs"]
 mod reason;
 mod registry;
+#[path = "command/reply.rs"]
 mod reply;
+#[path = "store/request_id.rs"]
 mod request_text;
+#[path = "command/signed.rs"]
 mod signed;
+#[path = "wire/snapshot.rs"]
 mod snapshot;
+#[path = "../../definition/src/suggest.rs"]
 mod suggest;
+#[path = "command/table_outcome.rs"]
 mod table_outcome;
+#[path = "apply/take.rs"]
 mod take;
+#[path = "../../definition/src/syntax/toml.rs"]
 mod toml_tree;
+#[path = "apply/transaction.rs"]
 mod transaction;
+#[path = "../../definition/src/check/transitions.rs"]
 mod transitions;
+#[path = "../../definition/src/check/document.rs"]
 mod validate;
+#[path = "../../definition/src/syntax/tree.rs"]
 mod value;
+#[path = "store/webhooks.rs"]
 mod webhooks;
 mod wire;
+#[path = "../../definition/src/check/wording.rs"]
 mod wording;
 
 pub use check_error::CheckError;

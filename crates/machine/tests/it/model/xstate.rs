@@ -32,7 +32,7 @@ fn random_machines_and_events_lead_to_the_same_states_as_in_xstate() {
         let seen = play(&definition, &steps);
         writeln!(lines, "{}", json!({ "definition": definition, "steps": steps, "seen": seen })).unwrap();
     }
-    let script = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/it/xstate.js");
+    let script = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/it/model/xstate.js");
     let (input, output) = (Stdio::piped(), Stdio::piped());
     let mut node = Process::new("node");
     node.arg(script).env("NODE_PATH", modules).stdin(input).stdout(output);

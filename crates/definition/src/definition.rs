@@ -9,7 +9,7 @@ use std::sync::Arc;
 use crate::canonical::{canonical, hash_of};
 use crate::data::Data;
 use crate::diagnostic::Report;
-use crate::draft::{Draft, DraftReaction, DraftTransition, Limit, Migration, Reactions, TimeLimit};
+use crate::draft::{Draft, DraftHandler, DraftTransition, Handlers, Limit, Migration, TimeoutDuration};
 use crate::expression::Expression;
 use crate::fields::Field;
 use crate::format::Format;
@@ -26,9 +26,9 @@ pub struct StateId(pub(crate) u16);
 
 /// The effect of an event in a state.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub(crate) enum Reaction {
+pub(crate) enum Handler {
     /// The event causes a transition: the first in this list whose conditions hold. Invariant: the list is never empty.
-    Go(Vec<Transition>),
+    Transitions(Vec<Transition>),
     /// The state ignores the event: nothing changes.
     Ignore,
 }
@@ -72,7 +72,7 @@ pub struct Definition {
     /// The declared payload fields of each event, by event number.
     payloads: BTreeMap<u16, Vec<Field>>,
     /// The machine-wide event handlers, sorted by event number. They apply if a state has no handler of its own for the event.
-    common: Vec<(u16, Reaction)>,
+    global: Vec<(u16, Handler)>,
     migration: Option<Migration>,
 }
 
@@ -81,9 +81,9 @@ struct State {
     name: Arc<str>,
     is_final: bool,
     /// The events that the state handles, each with its effect, sorted by event number.
-    reactions: Vec<(u16, Reaction)>,
+    handlers: Vec<(u16, Handler)>,
     limit: Option<Limit>,
-    timeout: Option<TimeLimit>,
+    timeout: Option<TimeoutDuration>,
     /// The transitions that are tried when the timeout of the state expires.
     on_timeout: Vec<Transition>,
 }
@@ -112,7 +112,7 @@ impl Definition {
     /// The built-in machine `lifecycle`, version 1: Init -start-> Running -stop-> Stopped -reset-> Init.
     pub fn lifecycle() -> Definition {
         let go = |event: &str, target: &str| {
-            (event.to_owned(), DraftReaction::Go(vec![DraftTransition::to(target)]))
+            (event.to_owned(), DraftHandler::Transitions(vec![DraftTransition::to(target)]))
         };
         let state = |name: &str, on| crate::draft::DraftState { on, ..crate::draft::DraftState::named(name) };
         Definition::build(&Draft {
@@ -145,53 +145,53 @@ impl Definition {
         events.dedup();
         let mut drafts: Vec<_> = draft.states.iter().collect();
         drafts.sort_by(|a, b| a.name.cmp(&b.name));
-        let place_of_state = |name: &str| {
-            let place = drafts.binary_search_by(|state| state.name.as_str().cmp(name));
-            StateId(place_u16(place.expect("a draft without errors names only its own states")))
+        let state_index = |name: &str| {
+            let index = drafts.binary_search_by(|state| state.name.as_str().cmp(name));
+            StateId(index_u16(index.expect("a draft without errors names only its own states")))
         };
-        let place_of_event = |name: &String| {
-            place_u16(events.binary_search(name).expect("every event of the draft was collected above"))
+        let event_index = |name: &String| {
+            index_u16(events.binary_search(name).expect("every event of the draft was collected above"))
         };
         let transition = |draft: &DraftTransition| Transition {
-            target: place_of_state(&draft.target),
+            target: state_index(&draft.target),
             guard: draft.guard.clone(),
             assign: draft.assign.clone(),
             roles: draft.roles.clone(),
             reenter: draft.reenter,
         };
-        let reactions = |on: &Reactions| {
-            let reaction = |reaction: &DraftReaction| match reaction {
-                DraftReaction::Ignore => Reaction::Ignore,
-                DraftReaction::Go(all) => Reaction::Go(all.iter().map(transition).collect()),
+        let handlers = |on: &Handlers| {
+            let handler = |handler: &DraftHandler| match handler {
+                DraftHandler::Ignore => Handler::Ignore,
+                DraftHandler::Transitions(all) => Handler::Transitions(all.iter().map(transition).collect()),
             };
-            let mut reactions: Vec<_> =
-                on.iter().map(|(event, what)| (place_of_event(event), reaction(what))).collect();
-            reactions.sort_by_key(|(event, _)| *event);
-            reactions
+            let mut handlers: Vec<_> =
+                on.iter().map(|(event, what)| (event_index(event), handler(what))).collect();
+            handlers.sort_by_key(|(event, _)| *event);
+            handlers
         };
         let states = drafts
             .iter()
             .map(|state| State {
                 name: state.name.as_str().into(),
                 is_final: state.is_final,
-                reactions: reactions(&state.on),
+                handlers: handlers(&state.on),
                 limit: state.limit.clone(),
                 timeout: state.timeout.as_ref().map(|timeout| timeout.limit.clone()),
                 on_timeout: state.on_timeout.iter().map(transition).collect(),
             })
             .collect();
-        let payloads = draft.payloads.iter().map(|(event, fields)| (place_of_event(event), fields.clone()));
+        let payloads = draft.payloads.iter().map(|(event, fields)| (event_index(event), fields.clone()));
         Definition {
             name: draft.machine.as_str().into(),
             version: draft.version,
             hash: hash_of(&canonical_json),
             canonical_json: canonical_json.into(),
             description: draft.description.clone(),
-            initial: place_of_state(&draft.initial),
+            initial: state_index(&draft.initial),
             states,
             context: draft.context.clone(),
             payloads: payloads.collect(),
-            common: reactions(&draft.on),
+            global: handlers(&draft.on),
             migration: draft.migration.clone(),
             events: events.into_iter().map(Arc::from).collect(),
         }
@@ -220,7 +220,7 @@ impl Definition {
     }
 
     /// The timeout of a state, and the transitions that are tried when it expires.
-    pub(crate) fn timeout(&self, state: StateId) -> Option<(&TimeLimit, &[Transition])> {
+    pub(crate) fn timeout(&self, state: StateId) -> Option<(&TimeoutDuration, &[Transition])> {
         let state = self.get(state);
         Some((state.timeout.as_ref()?, &state.on_timeout))
     }
@@ -266,13 +266,13 @@ impl Definition {
 
     /// All states in byte order of their names.
     pub fn states(&self) -> impl Iterator<Item = StateId> + use<> {
-        (0..place_u16(self.states.len())).map(StateId)
+        (0..index_u16(self.states.len())).map(StateId)
     }
 
     /// Looks up a state by its name. Returns `None` if the definition has no such state.
     pub fn state(&self, name: &str) -> Option<StateId> {
-        let place = self.states.binary_search_by(|state| (*state.name).cmp(name)).ok()?;
-        Some(StateId(place_u16(place)))
+        let index = self.states.binary_search_by(|state| (*state.name).cmp(name)).ok()?;
+        Some(StateId(index_u16(index)))
     }
 
     /// The name of a state.
@@ -305,18 +305,18 @@ impl Definition {
     }
 
     /// Returns the events that `state` handles, including machine-wide events, each with its effect. They are sorted by name.
-    pub(crate) fn reactions(&self, state: StateId) -> impl Iterator<Item = (u16, &Reaction)> {
-        (0..place_u16(self.events.len())).filter_map(move |event| Some((event, self.reaction(state, event)?)))
+    pub(crate) fn handlers(&self, state: StateId) -> impl Iterator<Item = (u16, &Handler)> {
+        (0..index_u16(self.events.len())).filter_map(move |event| Some((event, self.handler(state, event)?)))
     }
 
     /// The events that a state handles itself, with their effects.
-    pub(crate) fn own_reactions(&self, state: StateId) -> &[(u16, Reaction)] {
-        &self.get(state).reactions
+    pub(crate) fn state_handlers(&self, state: StateId) -> &[(u16, Handler)] {
+        &self.get(state).handlers
     }
 
     /// The machine-wide events with their effects. They apply in each non-final state that does not handle the event itself.
-    pub(crate) fn common_reactions(&self) -> &[(u16, Reaction)] {
-        &self.common
+    pub(crate) fn global_handlers(&self) -> &[(u16, Handler)] {
+        &self.global
     }
 
     /// The events with a transition from this state, in byte order.
@@ -324,13 +324,14 @@ impl Definition {
     /// # Panics
     /// If the state does not belong to this definition.
     pub fn allowed(&self, state: StateId) -> impl Iterator<Item = &str> {
-        let goes = |(event, reaction)| matches!(reaction, &Reaction::Go(_)).then(|| self.event_name(event));
-        self.reactions(state).filter_map(goes)
+        let goes =
+            |(event, handler)| matches!(handler, &Handler::Transitions(_)).then(|| self.event_name(event));
+        self.handlers(state).filter_map(goes)
     }
 
     /// The number of the event with this name: its position in the sorted list of events.
     pub(crate) fn event(&self, name: &str) -> Option<u16> {
-        self.events.binary_search_by(|event| (**event).cmp(name)).ok().map(place_u16)
+        self.events.binary_search_by(|event| (**event).cmp(name)).ok().map(index_u16)
     }
 
     /// The name of an event.
@@ -344,15 +345,14 @@ impl Definition {
     }
 
     /// The effect of an event in a state. `None` if the state does not handle the event.
-    pub(crate) fn reaction(&self, state: StateId, event: u16) -> Option<&Reaction> {
-        let State { reactions, is_final, .. } = self.get(state);
-        let find = |reactions: &'_ [(u16, Reaction)]| {
-            reactions.binary_search_by_key(&event, |(event, _)| *event).ok()
-        };
-        match find(reactions) {
-            Some(place) => Some(&reactions[place].1),
+    pub(crate) fn handler(&self, state: StateId, event: u16) -> Option<&Handler> {
+        let State { handlers, is_final, .. } = self.get(state);
+        let find =
+            |handlers: &'_ [(u16, Handler)]| handlers.binary_search_by_key(&event, |(event, _)| *event).ok();
+        match find(handlers) {
+            Some(index) => Some(&handlers[index].1),
             None if *is_final => None,
-            None => find(&self.common).map(|place| &self.common[place].1),
+            None => find(&self.global).map(|index| &self.global[index].1),
         }
     }
 
@@ -362,6 +362,6 @@ impl Definition {
 }
 
 /// Converts the position of a state or an event to `u16`. A definition has at most 1,024 states and 1,024 events.
-fn place_u16(place: usize) -> u16 {
-    u16::try_from(place).expect("validation bounds states and events far below 2^16")
+fn index_u16(index: usize) -> u16 {
+    u16::try_from(index).expect("validation bounds states and events far below 2^16")
 }

@@ -101,8 +101,8 @@ impl Diagnostic {
 /// Control characters are replaced, so that a source cannot send escape sequences to the terminal.
 fn window(line: &str, column: usize) -> (String, usize) {
     let shift = if column > MAX_LINE_CHARS * 3 / 4 { column - MAX_LINE_CHARS / 2 } else { 0 };
-    let shown = line.chars().skip(shift).take(MAX_LINE_CHARS);
-    (shown.map(|c| if c.is_control() && c != '\t' { '\u{fffd}' } else { c }).collect(), shift)
+    let excerpt = line.chars().skip(shift).take(MAX_LINE_CHARS);
+    (excerpt.map(|c| if c.is_control() && c != '\t' { '\u{fffd}' } else { c }).collect(), shift)
 }
 
 /// The maximum length of a source line in a diagnostic, in characters.
@@ -112,19 +112,19 @@ const MAX_LINE_CHARS: usize = 160;
 #[derive(Debug)]
 pub(crate) struct Report {
     pub(crate) format: Format,
-    errors: Findings,
-    warnings: Findings,
+    errors: DiagnosticList,
+    warnings: DiagnosticList,
 }
 
 /// A list of errors or of warnings. It stores the first [`MAX_DIAGNOSTICS`] items and only counts the rest.
 #[derive(Debug, Default)]
-struct Findings {
-    kept: Vec<Finding>,
-    beyond: usize,
+struct DiagnosticList {
+    kept: Vec<PendingDiagnostic>,
+    omitted: usize,
 }
 
 #[derive(Debug)]
-struct Finding {
+struct PendingDiagnostic {
     span: Span,
     path: String,
     message: String,
@@ -136,7 +136,7 @@ const MAX_DIAGNOSTICS: usize = 100;
 
 impl Report {
     pub(crate) fn new(format: Format) -> Report {
-        Report { format, errors: Findings::default(), warnings: Findings::default() }
+        Report { format, errors: DiagnosticList::default(), warnings: DiagnosticList::default() }
     }
 
     pub(crate) fn error(&mut self, span: Span, path: &str, message: impl Into<String>, hint: Option<String>) {
@@ -173,7 +173,7 @@ impl Report {
     /// Returns the first error found in the definition, as `path: message`. The path names the faulty key, as in `states.Running.on.stop`. An error
     /// without a key has only the message.
     pub(crate) fn first_fault(&self) -> Option<String> {
-        let Finding { path, message, .. } = self.errors.kept.first()?;
+        let PendingDiagnostic { path, message, .. } = self.errors.kept.first()?;
         Some(if path.is_empty() { message.clone() } else { format!("{path}: {message}") })
     }
 
@@ -183,28 +183,28 @@ impl Report {
     }
 }
 
-impl Findings {
+impl DiagnosticList {
     fn add(&mut self, span: Span, path: &str, message: impl Into<String>, hint: Option<String>) {
         if self.kept.len() >= MAX_DIAGNOSTICS {
-            self.beyond += 1;
+            self.omitted += 1;
             return;
         }
-        self.kept.push(Finding { span, path: path.to_owned(), message: message.into(), hint });
+        self.kept.push(PendingDiagnostic { span, path: path.to_owned(), message: message.into(), hint });
     }
 
     fn finish(mut self, severity: Severity, source: &str) -> Vec<Diagnostic> {
-        self.kept.sort_by_key(|finding| finding.span.start);
+        self.kept.sort_by_key(|diagnostic| diagnostic.span.start);
         let mut lines = Lines::new(source);
-        let place = |Finding { span, path, message, hint }| {
-            let (line, column) = lines.place(span.start);
+        let index = |PendingDiagnostic { span, path, message, hint }| {
+            let (line, column) = lines.index(span.start);
             Diagnostic { severity, message, hint, path, span, line, column }
         };
-        let mut told: Vec<Diagnostic> = self.kept.into_iter().map(place).collect();
-        if let (true, Some(last)) = (self.beyond > 0, told.last()) {
-            let message = format!("and {} more, not shown", self.beyond);
-            told.push(Diagnostic { message, hint: None, path: String::new(), ..last.clone() });
+        let mut diagnostics: Vec<Diagnostic> = self.kept.into_iter().map(index).collect();
+        if let (true, Some(last)) = (self.omitted > 0, diagnostics.last()) {
+            let message = format!("and {} more, not shown", self.omitted);
+            diagnostics.push(Diagnostic { message, hint: None, path: String::new(), ..last.clone() });
         }
-        told
+        diagnostics
     }
 }
 
@@ -222,7 +222,7 @@ impl<'a> Lines<'a> {
 
     /// Converts a byte offset to a line and a column, both from 1. The scan only moves forward, so `at` must not be on an earlier line than in the
     /// previous call.
-    fn place(&mut self, at: usize) -> (usize, usize) {
+    fn index(&mut self, at: usize) -> (usize, usize) {
         let mut at = at.min(self.source.len());
         while !self.source.is_char_boundary(at) {
             at -= 1;

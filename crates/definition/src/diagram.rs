@@ -3,8 +3,8 @@
 use std::collections::BTreeMap;
 use std::fmt::Write as _;
 
-use crate::definition::{Definition, Reaction, StateId, Transition};
-use crate::draft::TimeLimit;
+use crate::definition::{Definition, Handler, StateId, Transition};
+use crate::draft::TimeoutDuration;
 
 /// The number of instances in each state, by its name.
 pub type Counts = BTreeMap<String, u64>;
@@ -50,8 +50,8 @@ pub fn text(definition: &Definition, counts: &Counts) -> String {
 fn list(definition: &Definition, out: &mut String, edges: &[Edge], from: Option<StateId>) {
     let here: Vec<&Edge> = edges.iter().filter(|edge| edge.from == from).collect();
     let width = here.iter().map(|edge| edge.label.chars().count()).max().unwrap_or(0);
-    for (place, Edge { to, label, condition, .. }) in here.iter().enumerate() {
-        let branch = if place + 1 == here.len() { '└' } else { '├' };
+    for (index, Edge { to, label, condition, .. }) in here.iter().enumerate() {
+        let branch = if index + 1 == here.len() { '└' } else { '├' };
         let line = "─".repeat(width - label.chars().count());
         let _ = write!(out, "  {branch}─ {label} {line}─▶ {}", definition.state_name(*to));
         let _ = if condition.is_empty() { writeln!(out) } else { writeln!(out, "  {condition}") };
@@ -75,8 +75,8 @@ pub fn mermaid(definition: &Definition, counts: &Counts) -> String {
         let from = from.map_or_else(|| "any".to_owned(), |from| format!("s{}", from.0));
         let label = if condition.is_empty() { label.clone() } else { format!("{label} {condition}") };
         // Escape the characters that have a special meaning in Mermaid.
-        let escaped = |letter| match letter {
-            '#' | ';' | ':' => format!("#{};", u32::from(letter)),
+        let escaped = |c| match c {
+            '#' | ';' | ':' => format!("#{};", u32::from(c)),
             other => other.to_string(),
         };
         let label = label.chars().map(escaped).collect::<String>();
@@ -91,7 +91,7 @@ pub fn mermaid(definition: &Definition, counts: &Counts) -> String {
 /// Draws the states in columns, by their distance from the initial state. If there are too many arrows to read, draws a table instead.
 pub fn svg(definition: &Definition, counts: &Counts) -> String {
     let edges = edges(definition);
-    let joined = joined(&edges);
+    let merged = merged(&edges);
     let label = |state: StateId| {
         let name = definition.state_name(state);
         match counts.get(name) {
@@ -102,13 +102,13 @@ pub fn svg(definition: &Definition, counts: &Counts) -> String {
     let labels = definition.states().map(label).collect::<Vec<_>>();
     // A box is as wide as the longest label, plus padding on both sides.
     let longest = labels.iter().map(|label| label.chars().count()).max().unwrap_or_default();
-    let box_width = (longest * LETTER + 30).max(MIN_WIDTH);
+    let box_width = (longest * CHAR_WIDTH + 30).max(MIN_WIDTH);
     let mut notes = Vec::new();
-    let (content, width, height) = if joined.len() > MAX_ARROWS_LEN {
+    let (content, width, height) = if merged.len() > MAX_ARROWS {
         notes.push("a point: from the state of its row to that of its column".to_owned());
-        matrix(&labels, &joined, box_width)
+        matrix(&labels, &merged, box_width)
     } else {
-        graph(definition, &edges, &labels, &joined, box_width)
+        graph(definition, &edges, &labels, &merged, box_width)
     };
     let common = edges.iter().filter(|edge| edge.from.is_none());
     notes.extend(
@@ -127,14 +127,14 @@ pub fn svg(definition: &Definition, counts: &Counts) -> String {
 /// Draws a table with a dot where a transition leads from the row's state to the column's state. Returns the SVG, its width and its height.
 fn matrix(
     labels: &[String],
-    joined: &BTreeMap<(u16, u16), String>,
+    merged: &BTreeMap<(u16, u16), String>,
     box_width: usize,
 ) -> (String, usize, usize) {
     let (mut out, left, top) =
         (String::from(r#"<g class="table">"#), MARGIN + box_width, MARGIN + box_width * 3 / 4);
-    for (place, label) in labels.iter().enumerate() {
+    for (index, label) in labels.iter().enumerate() {
         let (x, y, label) =
-            (left + place * CELL + CELL / 2, top + place * CELL + CELL * 2 / 3, escaped(label));
+            (left + index * CELL + CELL / 2, top + index * CELL + CELL * 2 / 3, escaped(label));
         let _ = write!(
             out,
             r#"<text class="row" x="{}" y="{y}">{label}</text><text class="note" transform="translate({x} {}) rotate(-50)">{label}</text>"#,
@@ -146,11 +146,11 @@ fn matrix(
                 out,
                 r#"<path class="cell" d="M{} {}h{CELL}v{CELL}h-{CELL}z"/>"#,
                 left + column * CELL,
-                top + place * CELL
+                top + index * CELL
             );
         }
     }
-    for ((from, to), label) in joined {
+    for ((from, to), label) in merged {
         let (x, y) = (left + usize::from(*to) * CELL + CELL / 2, top + usize::from(*from) * CELL + CELL / 2);
         let _ = write!(out, r#"<circle cx="{x}" cy="{y}" r="7"><title>{}</title></circle>"#, escaped(label));
     }
@@ -163,29 +163,29 @@ fn graph(
     definition: &Definition,
     edges: &[Edge],
     labels: &[String],
-    joined: &BTreeMap<(u16, u16), String>,
+    merged: &BTreeMap<(u16, u16), String>,
     box_width: usize,
 ) -> (String, usize, usize) {
     let ranks = ranked(definition, edges);
-    let column_width = box_width + SPACE;
+    let column_width = box_width + COLUMN_GAP;
     let mut columns: Vec<Vec<StateId>> = Vec::new();
     for (state, rank) in &ranks {
         columns.resize(columns.len().max(rank + 1), Vec::new());
         columns[*rank].push(*state);
     }
     let rows = columns.iter().map(Vec::len).max().unwrap_or(1);
-    let mut places = BTreeMap::new();
+    let mut positions = BTreeMap::new();
     for (column, states) in columns.iter().enumerate() {
         let top = MARGIN + (rows - states.len()) * ROW / 2;
         for (row, state) in states.iter().enumerate() {
-            places.insert(state.0, (MARGIN + column * column_width, top + row * ROW));
+            positions.insert(state.0, (MARGIN + column * column_width, top + row * ROW));
         }
     }
     // No arrow crosses the box of a state. Arrows within one column curve beside the column. Backward arrows run between the columns and below all
     // states, each on its own line.
     let (mut arrows, mut back) = (String::new(), 0);
-    for ((from, to), label) in joined {
-        let ((x1, y1), (x2, y2)) = (places[from], places[to]);
+    for ((from, to), label) in merged {
+        let ((x1, y1), (x2, y2)) = (positions[from], positions[to]);
         let middle = y1 + HEIGHT / 2;
         let (path, x, y) = if x2 > x1 {
             let (begin, end, target) = (x1 + box_width, x2, y2 + HEIGHT / 2);
@@ -209,7 +209,7 @@ fn graph(
             )
         } else {
             back += 1;
-            let (low, aside) = (MARGIN + rows * ROW + back * LINE, GAP + back % GAPS * GAP);
+            let (low, aside) = (MARGIN + rows * ROW + back * LINE, LANE_WIDTH + back % LANES * LANE_WIDTH);
             let (right, left, target) =
                 (x1 + box_width + aside, x2.saturating_sub(aside), y2 + HEIGHT * 3 / 4);
             let path = format!("M{} {middle} H{right} V{low} H{left} V{target} H{x2}", x1 + box_width);
@@ -219,7 +219,7 @@ fn graph(
     }
     let mut boxes = String::new();
     for (state, label) in definition.states().zip(labels) {
-        let (x, y) = places[&state.0];
+        let (x, y) = positions[&state.0];
         let class = if definition.is_final(state) { " class=\"end\"" } else { "" };
         let _ = write!(
             boxes,
@@ -238,19 +238,19 @@ const MARGIN: usize = 64;
 const MIN_WIDTH: usize = 150;
 const HEIGHT: usize = 40;
 /// A generous estimate of the width of a letter, in pixels.
-const LETTER: usize = 8;
+const CHAR_WIDTH: usize = 8;
 /// The space between two columns.
-const SPACE: usize = 150;
+const COLUMN_GAP: usize = 150;
 /// A machine with more arrows than this is drawn as a table.
-const MAX_ARROWS_LEN: usize = 30;
+const MAX_ARROWS: usize = 30;
 const CELL: usize = 26;
 const ROW: usize = 80;
 /// The vertical spacing of backward arrows, which run below the states, in pixels.
 const LINE: usize = 28;
 /// The horizontal spacing of backward arrows between two columns, in pixels.
-const GAP: usize = 9;
+const LANE_WIDTH: usize = 9;
 /// The number of backward arrows that fit side by side between two columns of states in the SVG diagram.
-const GAPS: usize = 5;
+const LANES: usize = 5;
 /// How far an arrow between two states of the same column curves to the side, in pixels.
 const BEND: usize = 60;
 const STYLE: &str = "svg{font:13px system-ui,sans-serif;color:#1c2733;background:#fff}\
@@ -261,17 +261,17 @@ text{fill:currentColor;text-anchor:middle}rect{fill:#e8f0fb;stroke:#3d6fb4;strok
 @media(prefers-color-scheme:dark){svg{color:#e4e9ef;background:#14191f}rect{fill:#1d3350;stroke:#6fa1e6}.end rect{fill:#262d35}.arrows text{stroke:#14191f}}";
 
 /// Merges the arrows with the same source and target into one arrow, and joins their labels.
-fn joined(edges: &[Edge]) -> BTreeMap<(u16, u16), String> {
-    let mut joined: BTreeMap<(u16, u16), String> = BTreeMap::new();
+fn merged(edges: &[Edge]) -> BTreeMap<(u16, u16), String> {
+    let mut merged: BTreeMap<(u16, u16), String> = BTreeMap::new();
     for edge in edges {
         let Some(from) = edge.from else { continue };
-        let label = joined.entry((from.0, edge.to.0)).or_default();
+        let label = merged.entry((from.0, edge.to.0)).or_default();
         if !label.is_empty() {
             label.push_str(", ");
         }
         label.push_str(&edge.label);
     }
-    joined
+    merged
 }
 
 fn escaped(text: &str) -> String {
@@ -287,21 +287,21 @@ fn edges(definition: &Definition) -> Vec<Edge> {
         Edge { from, to: transition.target, label: label.to_owned(), condition }
     };
     let mut edges = Vec::new();
-    let mut add = |from, reactions: &[(u16, Reaction)]| {
-        for (event, reaction) in reactions {
-            let Reaction::Go(all) = reaction else { continue };
+    let mut add = |from, handlers: &[(u16, Handler)]| {
+        for (event, handler) in handlers {
+            let Handler::Transitions(all) = handler else { continue };
             edges.extend(all.iter().map(|transition| edge(from, definition.event_name(*event), transition)));
         }
     };
     for state in definition.states() {
-        add(Some(state), definition.own_reactions(state));
+        add(Some(state), definition.state_handlers(state));
     }
-    add(None, definition.common_reactions());
+    add(None, definition.global_handlers());
     for state in definition.states().filter(|state| !definition.is_final(*state)) {
         let Some((limit, all)) = definition.timeout(state) else { continue };
         let label = match limit {
-            TimeLimit::Fixed(limit_ms) => format!("after {}", time(*limit_ms)),
-            TimeLimit::Computed(limit) => format!("after {} ms", limit.text),
+            TimeoutDuration::Fixed(limit_ms) => format!("after {}", format_duration(*limit_ms)),
+            TimeoutDuration::Computed(limit) => format!("after {} ms", limit.text),
         };
         edges.extend(all.iter().map(|transition| edge(Some(state), &label, transition)));
     }
@@ -309,7 +309,7 @@ fn edges(definition: &Definition) -> Vec<Edge> {
 }
 
 /// Formats a duration in the syntax of a definition, as in `1h30m`.
-fn time(mut left_ms: u64) -> String {
+fn format_duration(mut left_ms: u64) -> String {
     let mut text = String::new();
     for (unit, unit_ms) in [("d", 86_400_000), ("h", 3_600_000), ("m", 60_000), ("s", 1_000), ("ms", 1)] {
         if left_ms >= unit_ms {
@@ -323,16 +323,16 @@ fn time(mut left_ms: u64) -> String {
 /// The states with their distance from the initial state, the nearest first. States that no path reaches are last.
 fn ranked(definition: &Definition, edges: &[Edge]) -> Vec<(StateId, usize)> {
     let mut ranked = vec![(definition.initial(), 0)];
-    let mut looked_at = 0;
-    while looked_at < definition.state_count() {
-        let Some((state, rank)) = ranked.get(looked_at).copied() else {
+    let mut visited = 0;
+    while visited < definition.state_count() {
+        let Some((state, rank)) = ranked.get(visited).copied() else {
             let is_new = |state: &StateId| ranked.iter().all(|(known, _)| known != state);
             let last = ranked.last().map_or(0, |(_, rank)| *rank);
             let unreached = definition.states().find(is_new).expect("not all states were looked at");
             ranked.push((unreached, last + 1));
             continue;
         };
-        looked_at += 1;
+        visited += 1;
         for edge in edges.iter().filter(|edge| edge.from == Some(state)) {
             if ranked.iter().all(|(known, _)| *known != edge.to) {
                 ranked.push((edge.to, rank + 1));

@@ -22,7 +22,7 @@ impl Hash {
     /// The first `N` bytes of the hash, as a shorter id.
     pub fn first<const N: usize>(&self) -> [u8; N] {
         const { assert!(N <= 32, "a SHA-256 has 32 bytes") };
-        std::array::from_fn(|place| self.0[place])
+        std::array::from_fn(|index| self.0[index])
     }
 
     /// Reads a hash from its 32 bytes.

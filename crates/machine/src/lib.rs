@@ -112,13 +112,13 @@ pub use command::{
 };
 pub use definition::{BUILT_IN, Definition, InvalidDefinition, StateId};
 pub use diagnostic::{Diagnostic, Severity, Span};
-pub use expression::ExpressionFault;
+pub use expression::EvalErrorKind;
 pub use feed::{FeedEvent, FeedPage};
-pub use fields::{FieldFault, MAX_FIELDS, Misfit};
-pub use fire::{Decision, Subject, fire};
+pub use fields::{FieldError, FieldErrorKind, MAX_FIELDS};
+pub use fire::{Decision, EvalContext, fire};
 pub use format::Format;
 pub use hash::Hash;
-pub use instance::Step;
+pub use instance::StateChange;
 pub use limits::Limits;
 pub use meter::Meter;
 pub use names::{MAX_ID_BYTES, MAX_NAME_BYTES, check_id, check_name};
@@ -130,7 +130,7 @@ pub use quorate_api::feed::{EventFilter, Place};
 pub use quorate_api::history::HistoryKind;
 pub use quorate_api::outcome::{Committed, Created, Ignored, RejectionCode};
 pub use quorate_api::proposal::Expect;
-pub use reason::{Reason, ValueOf};
+pub use reason::{FieldSource, Reason};
 pub use registry::{MAX_FEATURE_LEVEL, Registry};
 pub use reply::{
     DefineOutcome, Defined, InstanceState, Migrated, Rejected, Reply, TableChanged, TakenReply, Transacted,

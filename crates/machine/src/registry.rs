@@ -7,24 +7,24 @@ use std::sync::Arc;
 use quorate_api::outcome::{Committed, Created, Ignored};
 use quorate_replica::state_machine::{Context, Snapshot, StateMachine};
 
-use crate::agenda::Agenda;
+use crate::agenda::Indexes;
 use crate::canonical::hash_of;
 use crate::command::{Command, ProposeCommand};
 use crate::data::Data;
 use crate::definition::Definition;
-use crate::feed::{Feed, Kind};
+use crate::feed::{EventKind, Feed};
 use crate::fields::{self, parse_object, read_values};
 use crate::fire::{
-    Decision, MAX_SUGGESTIONS_FROM, Others, Subject, admit, deadline, fire, group_cost, time_out,
+    Decision, EvalContext, MAX_SUGGESTIONS_FROM, Occupancy, admit, deadline, fire, group_cost, time_out,
 };
 use crate::hash::Hash;
-use crate::instance::{Cause, Extra, Instance, Stamp, Step};
+use crate::instance::{Cause, Instance, RecordMeta, RequestDetails, StateChange};
 use crate::limits::Limits;
 use crate::machine::Machine;
 use crate::meter::{Meter, WRITE_COST};
 use crate::payload::Payload;
 use crate::principals::{AccessChange, Principals, Requester};
-use crate::reason::{Reason, ValueOf};
+use crate::reason::{FieldSource, Reason};
 use crate::reply::{DefineOutcome, Defined, InstanceState, Rejected, Reply, TableChanged};
 use crate::snapshot;
 use crate::suggest::did_you_mean;
@@ -50,7 +50,7 @@ pub struct Registry {
     pub(crate) instances: u64,
     pub(crate) principals: Principals,
     /// The secondary indexes of the instances. Invariant: every instance is indexed.
-    pub(crate) agenda: Agenda,
+    pub(crate) indexes: Indexes,
     /// The size of all definitions, in bytes.
     pub(crate) definitions_bytes: u64,
     pub(crate) feed: Feed,
@@ -76,7 +76,7 @@ impl Registry {
             machines: BTreeMap::new(),
             instances: 0,
             principals: Principals::default(),
-            agenda: Agenda::default(),
+            indexes: Indexes::default(),
             definitions_bytes: 0,
             feed: Feed::default(),
             webhooks: Webhooks::default(),
@@ -101,7 +101,11 @@ impl Registry {
                 let (name, version) = (definition.name().to_owned(), definition.version());
                 let outcome = self.outcome_of(&definition);
                 if outcome == DefineOutcome::New {
-                    self.feed.tell_machine(&definition, Kind::Defined, Stamp::new(context, None));
+                    self.feed.emit_machine_event(
+                        &definition,
+                        EventKind::Defined,
+                        RecordMeta::new(context, None),
+                    );
                     self.put(Arc::new(definition));
                 }
                 (outcome, name, version)
@@ -116,11 +120,11 @@ impl Registry {
     /// a size limit is reached.
     fn outcome_of(&self, definition: &Definition) -> DefineOutcome {
         if let Some(machine) = self.machines.get(definition.name()) {
-            if let Some(standing) = machine.versions.get(&definition.version()) {
-                return if standing.hash() == definition.hash() {
+            if let Some(existing) = machine.versions.get(&definition.version()) {
+                return if existing.hash() == definition.hash() {
                     DefineOutcome::Unchanged
                 } else {
-                    DefineOutcome::VersionTaken { hash: standing.hash() }
+                    DefineOutcome::VersionTaken { hash: existing.hash() }
                 };
             }
             let latest = machine.latest().version();
@@ -161,22 +165,22 @@ impl Registry {
             return reject(context, Reason::AlreadyExists { id }, Some(instance));
         }
         if instances >= self.limits.with_reserve(max_instances, machine.total()) {
-            return reject(context, Reason::Full { instances, max_instances }, None);
+            return reject(context, Reason::InstanceLimit { instances, max_instances }, None);
         }
         if bytes >= self.limits.with_reserve(max_bytes, machine.total()) {
-            return reject(context, Reason::Heavy { bytes, max_bytes }, None);
+            return reject(context, Reason::MemoryLimit { bytes, max_bytes }, None);
         }
         let definition = Arc::clone(machine.latest());
         let (version, state) = (definition.version(), definition.initial());
-        let others = Others { machine, agenda: &self.agenda };
-        let entered = match begin(&definition, context, &id, given, others, meter) {
+        let occupancy = Occupancy { machine, indexes: &self.indexes };
+        let entered = match begin(&definition, context, &id, given, occupancy, meter) {
             Ok(entered) => entered,
             Err(reason) => return reject(context, reason, None),
         };
-        let instance = Instance::create(version, state, entered, Stamp::new(context, None));
+        let instance = Instance::create(version, state, entered, RecordMeta::new(context, None));
         meter.charge(write_cost(&definition, &instance));
         let shared_id = id.as_str().into();
-        self.feed.tell_move(&definition, &shared_id, &instance);
+        self.feed.emit_transition(&definition, &shared_id, &instance);
         self.put_instance(&definition, shared_id, Arc::new(instance));
         Reply::Created(Created {
             machine: name,
@@ -189,12 +193,12 @@ impl Registry {
         })
     }
 
-    /// Applies a proposal to an instance. The callback `stamp` receives the proposal's data and returns the metadata for the history record.
+    /// Applies a proposal to an instance. The callback `meta` receives the proposal's data and returns the metadata for the history record.
     pub(crate) fn propose(
         &mut self,
         context: &Context,
         proposal: ProposeCommand,
-        stamp: impl FnOnce(Option<String>) -> Stamp,
+        meta: impl FnOnce(Option<String>) -> RecordMeta,
         meter: &Meter,
     ) -> Reply {
         self.time_out(context, &proposal.machine, &proposal.id, meter);
@@ -208,12 +212,12 @@ impl Registry {
         };
         let ProposeCommand { id, trigger, data, expect, roles, .. } = proposal;
         let definition = Arc::clone(machine.definition_of(instance));
-        let others = Others { machine, agenda: &self.agenda };
-        let subject = Subject::of(&id, instance, context, roles.as_deref(), others, meter);
-        match fire(&definition, &subject, &trigger, &Payload::new(data.as_deref()), &expect) {
-            Decision::Go { event, step } => {
+        let occupancy = Occupancy { machine, indexes: &self.indexes };
+        let eval = EvalContext::of(&id, instance, context, roles.as_deref(), occupancy, meter);
+        match fire(&definition, &eval, &trigger, &Payload::new(data.as_deref()), &expect) {
+            Decision::Transition { event, change: step } => {
                 let name = definition.shared_name();
-                Reply::Committed(self.go(context, &name, &id, (event, step), stamp(data), meter))
+                Reply::Committed(self.transition(context, &name, &id, (event, step), meta(data), meter))
             }
             Decision::Ignore { event } => Reply::Ignored(Ignored {
                 event: definition.event_name(event).to_owned(),
@@ -225,8 +229,8 @@ impl Registry {
             }),
             Decision::Reject { reason } => {
                 let (at, code) = (state_of(&definition, instance), reason.code());
-                self.refuse(&definition.shared_name(), &id, |instance, limits| {
-                    instance.refuse(trigger, code, stamp(data), limits);
+                self.record_rejection(&definition.shared_name(), &id, |instance, limits| {
+                    instance.record_rejection(trigger, code, meta(data), limits);
                 });
                 reject(context, reason, Some(at))
             }
@@ -234,19 +238,19 @@ impl Registry {
     }
 
     /// Applies a transition that an event has caused or an operator has forced.
-    pub(crate) fn go(
+    pub(crate) fn transition(
         &mut self,
         context: &Context,
         machine: &Arc<str>,
         id: &str,
-        (event, step): (Option<u16>, Step),
-        stamp: Stamp,
+        (event, step): (Option<u16>, StateChange),
+        meta: RecordMeta,
         meter: &Meter,
     ) -> Committed {
         let (cause, to) = (event.map_or(Cause::Force, Cause::Event), step.to);
         let (from, revision, version) = self.change(machine, id, meter, |instance, limits| {
             let from = instance.state;
-            instance.go(cause, step, stamp, limits);
+            instance.transition(cause, step, meta, limits);
             (from, instance.revision, instance.version)
         });
         let definition = &self.machines[machine].versions[&version];
@@ -275,12 +279,12 @@ impl Registry {
         let before = (instance.version, instance.state);
         let old = &found.versions[&instance.version];
         meter.charge(index_cost(old, instance));
-        self.agenda.remove(old, id, instance);
+        self.indexes.remove(old, id, instance);
         let result = change(instance, &self.limits);
         let definition = &found.versions[&instance.version];
         meter.charge(write_cost(definition, instance));
-        self.agenda.add(definition, id, instance);
-        self.feed.tell_move(definition, id, instance);
+        self.indexes.add(definition, id, instance);
+        self.feed.emit_transition(definition, id, instance);
         let after = (instance.version, instance.state);
         if before != after {
             found.count(before, -1);
@@ -290,19 +294,24 @@ impl Registry {
     }
 
     /// Adds a rejection to the history of an instance. The secondary indexes need no update.
-    fn refuse(&mut self, machine: &Arc<str>, id: &str, refuse: impl FnOnce(&mut Instance, &Limits)) {
+    fn record_rejection(
+        &mut self,
+        machine: &Arc<str>,
+        id: &str,
+        record_rejection: impl FnOnce(&mut Instance, &Limits),
+    ) {
         let found = self.machines.get_mut(machine).expect("the machine of an instance stays");
         let (_, shared) = found.instances.get_mut(id).expect("only an existing instance refuses");
         let instance = Arc::make_mut(shared);
-        self.agenda.bytes -= instance.size();
-        refuse(instance, &self.limits);
-        self.agenda.bytes += instance.size();
+        self.indexes.bytes -= instance.size();
+        record_rejection(instance, &self.limits);
+        self.indexes.bytes += instance.size();
     }
 
     /// Handles the timeout of an instance if it has expired: makes the timeout transition, or deletes the instance if its state is final.
     /// Call it before applying a command to the instance.
     pub(crate) fn time_out(&mut self, context: &Context, machine: &str, id: &str, meter: &Meter) {
-        if self.agenda.next_due().is_none_or(|(at_ms, ..)| *at_ms > context.timestamp_ms) {
+        if self.indexes.next_deadline().is_none_or(|(at_ms, ..)| *at_ms > context.timestamp_ms) {
             // Fast path: usually no timeout has expired, so the instance need not be looked up.
             return;
         }
@@ -313,24 +322,26 @@ impl Registry {
         }
         let definition = found.definition_of(instance);
         let name = definition.shared_name();
-        let others = Others { machine: found, agenda: &self.agenda };
+        let occupancy = Occupancy { machine: found, indexes: &self.indexes };
         meter.start_instance();
-        match time_out(definition, &Subject::of(id, instance, context, None, others, meter)) {
+        match time_out(definition, &EvalContext::of(id, instance, context, None, occupancy, meter)) {
             Some(step) => {
-                let stamp = Stamp::with(context, Extra::default());
+                let meta = RecordMeta::with(context, RequestDetails::default());
                 self.change(&name, id, meter, |instance, limits| {
-                    instance.go(Cause::Timeout, step, stamp, limits)
+                    instance.transition(Cause::Timeout, step, meta, limits)
                 });
             }
-            None => self.end_instance(&name, id, Stamp::with(context, Extra::default()), meter),
+            None => {
+                self.delete_with_event(&name, id, RecordMeta::with(context, RequestDetails::default()), meter)
+            }
         }
     }
 
-    /// Handles expired timeouts until `MAX_TIMEOUTS_LEN` or the evaluation budget is reached. The rest are handled with later log entries.
-    pub(crate) fn time_out_due(&mut self, context: &Context) {
+    /// Handles expired timeouts until `MAX_TIMEOUTS_PER_ENTRY` or the evaluation budget is reached. The rest are handled with later log entries.
+    pub(crate) fn fire_due_timeouts(&mut self, context: &Context) {
         let meter = Meter::default();
-        for _ in 0..MAX_TIMEOUTS_LEN {
-            let due = self.agenda.next_due().filter(|(at_ms, ..)| *at_ms <= context.timestamp_ms);
+        for _ in 0..MAX_TIMEOUTS_PER_ENTRY {
+            let due = self.indexes.next_deadline().filter(|(at_ms, ..)| *at_ms <= context.timestamp_ms);
             let Some((_, id, machine)) = due.cloned() else { return };
             self.time_out(context, &machine, &id, &meter);
             if meter.is_exhausted() {
@@ -341,7 +352,7 @@ impl Registry {
 
     /// Adds an instance.
     pub(crate) fn put_instance(&mut self, definition: &Definition, id: Arc<str>, instance: Arc<Instance>) {
-        self.agenda.add(definition, &id, &instance);
+        self.indexes.add(definition, &id, &instance);
         let is_new = self.restore_instance(definition, id, instance);
         assert!(is_new, "nobody adds an instance that exists");
     }
@@ -360,11 +371,19 @@ impl Registry {
     }
 
     /// Deletes an instance with its history, and adds an event to the feed.
-    pub(crate) fn end_instance(&mut self, machine: &Arc<str>, id: &str, stamp: Stamp, meter: &Meter) {
+    pub(crate) fn delete_with_event(
+        &mut self,
+        machine: &Arc<str>,
+        id: &str,
+        meta: RecordMeta,
+        meter: &Meter,
+    ) {
         let (definition, id, instance) = self.delete_instance(machine, id);
         // Freeing the history takes time too.
-        meter.charge(write_cost(&definition, &instance) + instance.moves.len() + instance.refusals.len());
-        self.feed.tell_deletion(&definition, &id, &instance, stamp);
+        meter.charge(
+            write_cost(&definition, &instance) + instance.transitions.len() + instance.rejections.len(),
+        );
+        self.feed.emit_deletion(&definition, &id, &instance, meta);
     }
 
     /// Removes an instance with its history. Returns it with its definition.
@@ -376,7 +395,7 @@ impl Registry {
         let found = self.machines.get_mut(machine).expect("the machine of an instance stays");
         let (id, instance) = found.instances.remove_entry(id).expect("only an existing instance is deleted");
         let definition = Arc::clone(found.definition_of(&instance));
-        self.agenda.remove(&definition, &id, &instance);
+        self.indexes.remove(&definition, &id, &instance);
         found.count((instance.version, instance.state), -1);
         self.instances -= 1;
         (definition, id, instance)
@@ -389,7 +408,7 @@ impl Registry {
 
     /// The memory of all instances and definitions, in bytes: an estimate.
     pub fn bytes(&self) -> u64 {
-        self.agenda.bytes + self.definitions_bytes
+        self.indexes.bytes + self.definitions_bytes
     }
 
     /// A copy of the table of principals. Later commands do not affect the copy.
@@ -404,11 +423,12 @@ impl Registry {
         requester: Option<&Requester>,
     ) -> Reply {
         let outcome = match change {
-            Some(change) => match requester.and_then(|requester| self.principals.refusal(&change, requester))
-            {
-                Some(refusal) => refusal,
-                None => self.principals.apply(change, self.limits.max_principals),
-            },
+            Some(change) => {
+                match requester.and_then(|requester| self.principals.authorize(&change, requester)) {
+                    Some(rejection) => rejection,
+                    None => self.principals.apply(change, self.limits.max_principals),
+                }
+            }
             None => TableOutcome::Invalid,
         };
         let (index, term) = (context.entry.index.0, context.entry.term.0);
@@ -455,17 +475,17 @@ fn begin(
     context: &Context,
     id: &str,
     given: Option<&str>,
-    others: Others<'_>,
+    occupancy: Occupancy<'_>,
     meter: &Meter,
 ) -> Result<(Vec<Data>, Option<u64>), Reason> {
     let values =
         parse_object(given, meter).and_then(|object| read_values(definition.context(), &object, meter));
-    let values = values.map_err(|misfit| Reason::Value { of: ValueOf::Context, misfit })?;
-    let (now_ms, others) = (context.timestamp_ms, Some(others));
-    let subject = Subject::at(definition.initial(), 0, meter);
-    let subject = Subject { id, context: &values, now_ms, others, ..subject };
-    admit(definition, &subject)?;
-    let deadline_ms = deadline(definition, &subject)?;
+    let values = values.map_err(|misfit| Reason::InvalidField { of: FieldSource::Context, misfit })?;
+    let (now_ms, occupancy) = (context.timestamp_ms, Some(occupancy));
+    let eval = EvalContext::at(definition.initial(), 0, meter);
+    let eval = EvalContext { id, context: &values, now_ms, occupancy, ..eval };
+    admit(definition, &eval)?;
+    let deadline_ms = deadline(definition, &eval)?;
     Ok((values, deadline_ms))
 }
 
@@ -495,7 +515,7 @@ pub(crate) fn reject(context: &Context, reason: Reason, instance: Option<Instanc
 const FORCED: &str = "(force)";
 
 /// The maximum number of expired instance timeouts that are handled when one log entry is applied. The limit keeps later proposals from waiting too long.
-const MAX_TIMEOUTS_LEN: usize = 1_000;
+const MAX_TIMEOUTS_PER_ENTRY: usize = 1_000;
 
 impl Registry {
     /// Validates and applies a command, and returns its reply. Applying a proposal takes about a microsecond.
@@ -503,9 +523,9 @@ impl Registry {
         // The API validates commands before they are proposed. This check is the fallback: it rejects an invalid command in the same way on every node.
         // A signed proposal is checked when it is parsed, in `propose_signed`.
         let checked = if matches!(command, Command::Signed(_)) { Ok(()) } else { command.check() };
-        let refusal = checked.err().map(|error| Reason::invalid(&error));
+        let rejection = checked.err().map(|error| Reason::invalid(&error));
         let meter = &Meter::default();
-        match (command, refusal) {
+        match (command, rejection) {
             (Command::Define { canonical_json, hash }, None) => self.define(context, &canonical_json, hash),
             (Command::Define { hash, .. }, Some(_)) => Reply::Defined(Defined {
                 outcome: DefineOutcome::Invalid,
@@ -519,7 +539,7 @@ impl Registry {
                 self.create(context, machine, id, given.as_deref(), meter)
             }
             (Command::Propose(proposal), None) => {
-                self.propose(context, proposal, |data| Stamp::new(context, data), meter)
+                self.propose(context, proposal, |data| RecordMeta::new(context, data), meter)
             }
             (Command::Signed(signed), None) => self.propose_signed(context, signed, meter),
             (Command::Take(take), None) => self.take(context, take, meter),
@@ -529,14 +549,14 @@ impl Registry {
             (Command::Migrate { machine, after }, None) => {
                 self.migrate(context, &machine, after.as_deref(), meter)
             }
-            (Command::Access(change), refusal) => {
-                self.change_access(context, refusal.is_none().then_some(change), None)
+            (Command::Access(change), rejection) => {
+                self.change_access(context, rejection.is_none().then_some(change), None)
             }
-            (Command::AccessBy { change, requester }, refusal) => {
-                self.change_access(context, refusal.is_none().then_some(change), Some(&requester))
+            (Command::AccessBy { change, requester }, rejection) => {
+                self.change_access(context, rejection.is_none().then_some(change), Some(&requester))
             }
-            (Command::Webhook { name, change }, refusal) => {
-                self.change_webhook(context, refusal.is_none().then_some((name, change)))
+            (Command::Webhook { name, change }, rejection) => {
+                self.change_webhook(context, rejection.is_none().then_some((name, change)))
             }
             (
                 Command::Create { .. }
@@ -564,18 +584,18 @@ impl StateMachine for Registry {
     fn apply(&mut self, context: &Context, command: Command) -> Reply {
         self.feed.begin(context);
         let reply = self.decide(context, command);
-        self.feed.keep_within(self.limits.max_feed_bytes);
+        self.feed.evict_to_fit(self.limits.max_feed_bytes);
         reply
     }
 
     fn wake_at_ms(&self) -> Option<u64> {
-        self.agenda.next_due().map(|(at_ms, ..)| *at_ms)
+        self.indexes.next_deadline().map(|(at_ms, ..)| *at_ms)
     }
 
     fn wake(&mut self, context: &Context) {
         self.feed.begin(context);
-        self.time_out_due(context);
-        self.feed.keep_within(self.limits.max_feed_bytes);
+        self.fire_due_timeouts(context);
+        self.feed.evict_to_fit(self.limits.max_feed_bytes);
     }
 
     /// Takes a cheap copy-on-write snapshot. It copies only pointers to chunks of instances: a few thousand pointers for a million instances. A chunk
@@ -587,7 +607,7 @@ impl StateMachine for Registry {
             instances: self.instances,
             principals: self.principals.clone(),
             // The indexes are not stored: `restore` rebuilds them.
-            agenda: Agenda::default(),
+            indexes: Indexes::default(),
             definitions_bytes: 0,
             feed: self.feed.clone(),
             webhooks: self.webhooks.clone(),

@@ -6,15 +6,15 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use crate::diagnostic::{Report, Span};
-use crate::draft::{Draft, DraftState, Migration, Reactions};
+use crate::draft::{Draft, DraftState, Handlers, Migration};
 use crate::fields::{self, Field};
 use crate::format::Format;
 use crate::keys::{EVENT_KEYS, MACHINE_KEYS, STATE_KEYS, check_keys};
-use crate::members::{find, object, string, wrong_kind};
+use crate::members::{find, object, string, type_mismatch};
 use crate::names::{MAX_NAME_BYTES, check_name};
 use crate::suggest::did_you_mean;
-use crate::value::{Item, Member, Value, object_word};
-use crate::wording::{assignment, join, shown};
+use crate::value::{Item, Member, Value, object_kind};
+use crate::wording::{assignment, join, quoted};
 
 /// The maximum number of states of a machine.
 pub const MAX_STATES: usize = 1_024;
@@ -31,7 +31,7 @@ pub const MAX_TAGS: usize = 64;
 /// may use the result only if `report` then has no errors.
 pub(crate) fn draft(root: &Item, report: &mut Report) -> Option<Draft> {
     let Value::Object(members) = &root.value else {
-        wrong_kind(root, "", object_word(report.format), report);
+        type_mismatch(root, "", object_kind(report.format), report);
         return None;
     };
     check_keys(members, "", &MACHINE_KEYS, report);
@@ -46,7 +46,7 @@ pub(crate) fn draft(root: &Item, report: &mut Report) -> Option<Draft> {
     let payloads = payloads(members, report);
     let parts = states(root, members, (&context, &payloads), report);
     let initial = initial(root, members, parts.as_ref().map(|parts| &parts.states[..]), report);
-    let Parts { on, states, migration } = parts?;
+    let StateGraph { on, states, migration } = parts?;
     if let (Some(migration), Some(version), Some(found)) = (&migration, version, find(members, "migrate"))
         && migration.from >= version
     {
@@ -93,14 +93,14 @@ fn format_number(root: &Item, members: &[Member], report: &mut Report) {
         return;
     };
     match found.item.value {
-        Value::Int(1) | Value::Faulty => {}
+        Value::Int(1) | Value::Invalid => {}
         Value::Int(other) => {
             let message = format!("format {other} is not supported by this version");
             let hint = format!("this version reads {}", assignment(report, "format", "1"));
             report.error(found.item.span, "format", message, Some(hint));
         }
         Value::Null | Value::Bool(_) | Value::String(_) | Value::Array(_) | Value::Object(_) => {
-            wrong_kind(&found.item, "format", "the integer 1", report);
+            type_mismatch(&found.item, "format", "the integer 1", report);
         }
     }
 }
@@ -128,9 +128,9 @@ fn version(root: &Item, members: &[Member], report: &mut Report) -> Option<u64> 
             report.error(found.item.span, "version", format!("invalid version {number}"), hint);
             None
         }
-        Value::Faulty => None,
+        Value::Invalid => None,
         Value::Null | Value::Bool(_) | Value::String(_) | Value::Array(_) | Value::Object(_) => {
-            wrong_kind(&found.item, "version", "an integer from 1", report);
+            type_mismatch(&found.item, "version", "an integer from 1", report);
             None
         }
     }
@@ -153,7 +153,7 @@ fn initial(
     let name = string(&found.item, "initial", report)?;
     // If the definition has no `states`, that error was already reported. Do not also report `initial` as an unknown state.
     if states.is_some() && !names.clone().any(|state| state == name) {
-        let message = format!("`initial` names the unknown state {}", shown(name));
+        let message = format!("`initial` names the unknown state {}", quoted(name));
         let hint = report.suggestion(name, names);
         report.error(found.item.span, "initial", message, hint);
         return None;
@@ -162,9 +162,9 @@ fn initial(
 }
 
 /// The parts of a definition that refer to states: machine-wide transitions, the states themselves, and the migration.
-struct Parts {
+struct StateGraph {
     /// The machine-wide transitions, for states that do not handle the event themselves.
-    on: Reactions,
+    on: Handlers,
     states: Vec<DraftState>,
     migration: Option<Migration>,
 }
@@ -174,7 +174,7 @@ fn states(
     members: &[Member],
     (context, payloads): (&[Field], &BTreeMap<String, Vec<Field>>),
     report: &mut Report,
-) -> Option<Parts> {
+) -> Option<StateGraph> {
     let hint = match report.format {
         Format::Toml => "write at least one, as in [states.Init]",
         Format::Json => "write at least one, as in \"states\": {\"Init\": {}}",
@@ -194,8 +194,8 @@ fn states(
         return None;
     }
     let names = declared.iter().map(|state| state.key.as_str()).collect();
-    let mut reader = States { names, context, payloads, report };
-    let on = find(members, "on").map_or_else(Vec::new, |on| reader.reactions(on, "on"));
+    let mut reader = StateReader { names, context, payloads, report };
+    let on = find(members, "on").map_or_else(Vec::new, |on| reader.handlers(on, "on"));
     let drafts: Vec<_> = declared.iter().map(|member| reader.state(member)).collect();
     let migration = find(members, "migrate").and_then(|found| reader.migration(found));
 
@@ -229,11 +229,11 @@ fn states(
         let hint = report.suggestion(event, events.iter().map(|event| event.as_str()));
         report.error(found, &join("events", event), "no state handles this event", hint);
     }
-    Some(Parts { on, states: drafts, migration })
+    Some(StateGraph { on, states: drafts, migration })
 }
 
 /// Reads and validates the states and transitions in the source of a definition.
-pub(crate) struct States<'a, 'r> {
+pub(crate) struct StateReader<'a, 'r> {
     /// The possible targets of transitions.
     pub(crate) names: BTreeSet<&'a str>,
     pub(crate) context: &'a [Field],
@@ -241,7 +241,7 @@ pub(crate) struct States<'a, 'r> {
     pub(crate) report: &'r mut Report,
 }
 
-impl States<'_, '_> {
+impl StateReader<'_, '_> {
     fn state(&mut self, member: &Member) -> DraftState {
         let path = join("states", &member.key);
         if named(&member.key, member.key_span, &path, self.report) && member.key == "ignore" {
@@ -257,7 +257,7 @@ impl States<'_, '_> {
         draft.is_final = self.is_final(members, &path);
         if let Some(on) = find(members, "on") {
             let on_path = join(&path, "on");
-            draft.on = self.reactions(on, &on_path);
+            draft.on = self.handlers(on, &on_path);
             if draft.is_final && !draft.on.is_empty() {
                 let hint = Some("remove `on`, or remove `type` if the state is not final".to_owned());
                 self.report.error(on.key_span, &on_path, "a final state handles no events", hint);
@@ -281,7 +281,7 @@ impl States<'_, '_> {
                 self.report.error(found.item.span, &path, message, None);
             }
             _ => {
-                let message = format!("unknown type {}", shown(kind));
+                let message = format!("unknown type {}", quoted(kind));
                 let hint = did_you_mean(kind, ["final", "atomic"]).map_or_else(
                     || "write \"final\" for a final state, or leave `type` out".to_owned(),
                     |name| format!("did you mean {name:?}?"),
@@ -308,7 +308,7 @@ fn tags(members: &[Member], path: &str, report: &mut Report) -> Vec<String> {
     let Some(found) = find(members, "tags") else { return Vec::new() };
     let path = join(path, "tags");
     let Value::Array(items) = &found.item.value else {
-        wrong_kind(&found.item, &path, "an array of strings", report);
+        type_mismatch(&found.item, &path, "an array of strings", report);
         return Vec::new();
     };
     if items.len() > MAX_TAGS {
@@ -316,14 +316,14 @@ fn tags(members: &[Member], path: &str, report: &mut Report) -> Vec<String> {
         report.error(found.key_span, &path, message, None);
     }
     let mut seen = BTreeSet::new();
-    for (place, item) in items.iter().enumerate() {
-        let path = format!("{path}[{place}]");
+    for (index, item) in items.iter().enumerate() {
+        let path = format!("{path}[{index}]");
         let Some(tag) = string(item, &path, report) else { continue };
         if tag.is_empty() || tag.len() > MAX_NAME_BYTES {
             let message = format!("a tag has {} bytes, allowed are 1 to {MAX_NAME_BYTES}", tag.len());
             report.error(item.span, &path, message, None);
         } else if !seen.insert(tag) {
-            report.error(item.span, &path, format!("duplicate tag {}", shown(tag)), None);
+            report.error(item.span, &path, format!("duplicate tag {}", quoted(tag)), None);
         }
     }
     items

@@ -8,7 +8,7 @@ use crate::fields::{self, Field};
 use crate::value::{Item, Value, member};
 
 /// The events that a state handles: pairs of an event name and its effect.
-pub(crate) type Reactions = Vec<(String, DraftReaction)>;
+pub(crate) type Handlers = Vec<(String, DraftHandler)>;
 
 /// A parsed and normalised definition, from which a `Definition` is built.
 #[derive(Clone, Debug)]
@@ -24,7 +24,7 @@ pub(crate) struct Draft {
     /// The declared payload fields of each event, by event name.
     pub(crate) payloads: BTreeMap<String, Vec<Field>>,
     /// The machine-wide transitions, for states that do not handle the event themselves.
-    pub(crate) on: Reactions,
+    pub(crate) on: Handlers,
     pub(crate) states: Vec<DraftState>,
     pub(crate) migration: Option<Migration>,
 }
@@ -37,7 +37,7 @@ pub(crate) struct DraftState {
     pub(crate) description: Option<String>,
     pub(crate) tags: Vec<String>,
     pub(crate) meta: Option<Value>,
-    pub(crate) on: Reactions,
+    pub(crate) on: Handlers,
     pub(crate) limit: Option<Limit>,
     /// The timeout of the state. In a final state, the instance is deleted after this time.
     pub(crate) timeout: Option<Timeout>,
@@ -48,10 +48,10 @@ pub(crate) struct DraftState {
 
 /// The effect of an event in a state.
 #[derive(Clone, Debug)]
-pub(crate) enum DraftReaction {
+pub(crate) enum DraftHandler {
     Ignore,
     /// The event causes a transition: the first in this list whose conditions hold. Invariant: the list is never empty.
-    Go(Vec<DraftTransition>),
+    Transitions(Vec<DraftTransition>),
 }
 
 /// A parsed transition. It refers to its target state by name, not yet by `StateId`.
@@ -79,12 +79,12 @@ pub(crate) struct Limit {
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(crate) struct Timeout {
     pub(crate) text: String,
-    pub(crate) limit: TimeLimit,
+    pub(crate) limit: TimeoutDuration,
 }
 
 /// The duration of a state's timeout.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub(crate) enum TimeLimit {
+pub(crate) enum TimeoutDuration {
     /// A constant duration, in milliseconds.
     Fixed(u64),
     /// An expression that computes the duration in milliseconds.
@@ -154,7 +154,7 @@ impl DraftTransition {
     }
 
     /// Whether the transition has no guard and needs no role.
-    pub(crate) fn is_free(&self) -> bool {
+    pub(crate) fn is_unconditional(&self) -> bool {
         self.guard.is_none() && self.roles.is_empty()
     }
 }
@@ -186,7 +186,7 @@ impl Draft {
             members.push(member("events", Value::Object(self.payloads.iter().map(event).collect())));
         }
         if !self.on.is_empty() {
-            members.push(member("on", reactions(&self.on, &name)));
+            members.push(member("on", handlers(&self.on, &name)));
         }
         members.extend(self.migration.as_ref().map(|migration| member("migrate", migration.to_value(&name))));
         Value::Object(members)
@@ -201,7 +201,7 @@ pub(crate) fn assignments<'a>(
     (!assign.is_empty()).then(|| member("assign", Value::Object(assign.iter().map(value).collect())))
 }
 
-fn reactions<'a>(on: &Reactions, name: &impl Fn(usize) -> &'a str) -> Value {
+fn handlers<'a>(on: &Handlers, name: &impl Fn(usize) -> &'a str) -> Value {
     Value::Object(on.iter().map(|(event, what)| member(event, what.to_value(name))).collect())
 }
 
@@ -221,7 +221,7 @@ impl DraftState {
             members.push(member("type", Value::string("final")));
         }
         if !self.on.is_empty() {
-            members.push(member("on", reactions(&self.on, name)));
+            members.push(member("on", handlers(&self.on, name)));
         }
         if let Some(limit) = &self.limit {
             let max = i64::try_from(limit.max).expect("the limit comes from a 64-bit signed integer");
@@ -239,11 +239,11 @@ impl DraftState {
     }
 }
 
-impl DraftReaction {
+impl DraftHandler {
     fn to_value<'a>(&self, name: &impl Fn(usize) -> &'a str) -> Value {
         match self {
-            DraftReaction::Ignore => Value::string("ignore"),
-            DraftReaction::Go(all) => transitions(all, name),
+            DraftHandler::Ignore => Value::string("ignore"),
+            DraftHandler::Transitions(all) => transitions(all, name),
         }
     }
 }

@@ -7,7 +7,7 @@ use serde_json::Map;
 use crate::data::{Data, Type};
 use crate::diagnostic::Report;
 use crate::keys::{FIELD_KEYS, check_keys};
-use crate::members::{find, object, string, wrong_kind};
+use crate::members::{find, object, string, type_mismatch};
 use crate::meter::{FIELD_COST, JSON_BYTES_PER_UNIT, Meter, SUGGESTION_COST};
 use crate::suggest::did_you_mean;
 use crate::value::{Member, Value, member};
@@ -35,7 +35,7 @@ pub(crate) struct Field {
 
 /// The reason why a value is invalid for its field. The log stores variants by number, so add new variants at the end.
 #[derive(Copy, Clone, PartialEq, Eq, Debug, thiserror::Error)]
-pub enum FieldFault {
+pub enum FieldErrorKind {
     /// The field is missing.
     #[error("is missing")]
     Missing,
@@ -56,79 +56,79 @@ pub enum FieldFault {
     TooLong,
     /// All fields together are too large.
     #[error("makes the context larger than 256 KiB")]
-    TooMuch,
+    ContextTooLarge,
 }
 
-impl FieldFault {
-    pub(crate) const ALL: [FieldFault; 7] = [
-        FieldFault::Missing,
-        FieldFault::Unknown,
-        FieldFault::Type,
-        FieldFault::TooSmall,
-        FieldFault::TooLarge,
-        FieldFault::TooLong,
-        FieldFault::TooMuch,
+impl FieldErrorKind {
+    pub(crate) const ALL: [FieldErrorKind; 7] = [
+        FieldErrorKind::Missing,
+        FieldErrorKind::Unknown,
+        FieldErrorKind::Type,
+        FieldErrorKind::TooSmall,
+        FieldErrorKind::TooLarge,
+        FieldErrorKind::TooLong,
+        FieldErrorKind::ContextTooLarge,
     ];
 }
 
 /// The error for a value that violates the declaration of its field.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub struct Misfit {
+pub struct FieldError {
     /// The name of the field.
     pub field: String,
     /// The reason why the value is invalid.
-    pub error: FieldFault,
+    pub error: FieldErrorKind,
     /// A detail for the error message. For a known field: its declared type or limit. For an unknown field: the most similar declared name.
-    pub wanted: Option<String>,
+    pub expected: Option<String>,
 }
 
-impl std::fmt::Display for Misfit {
+impl std::fmt::Display for FieldError {
     fn fmt(&self, out: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        let Misfit { error, wanted, .. } = self;
+        let FieldError { error, expected, .. } = self;
         write!(out, "{error}")?;
-        let Some(wanted) = wanted else { return Ok(()) };
+        let Some(expected) = expected else { return Ok(()) };
         match error {
-            FieldFault::Missing => write!(out, ": {wanted}"),
-            FieldFault::Type => write!(out, ", which is {wanted}"),
-            FieldFault::Unknown => write!(out, "; did you mean {wanted:?}?"),
-            FieldFault::TooSmall | FieldFault::TooLarge | FieldFault::TooLong => {
-                write!(out, " of {wanted}")
+            FieldErrorKind::Missing => write!(out, ": {expected}"),
+            FieldErrorKind::Type => write!(out, ", which is {expected}"),
+            FieldErrorKind::Unknown => write!(out, "; did you mean {expected:?}?"),
+            FieldErrorKind::TooSmall | FieldErrorKind::TooLarge | FieldErrorKind::TooLong => {
+                write!(out, " of {expected}")
             }
-            FieldFault::TooMuch => Ok(()),
+            FieldErrorKind::ContextTooLarge => Ok(()),
         }
     }
 }
 
 impl Field {
     /// Builds the error for an invalid value, including the type or the limit that the field declares.
-    pub(crate) fn misfit(&self, error: FieldFault) -> Misfit {
+    pub(crate) fn misfit(&self, error: FieldErrorKind) -> FieldError {
         let digits = |limit: i64| limit.to_string();
-        let wanted = match error {
-            FieldFault::Missing | FieldFault::Type => Some(self.kind.name().to_owned()),
-            FieldFault::TooSmall => self.min.map(digits),
-            FieldFault::TooLarge => self.max.map(digits),
-            FieldFault::TooLong => Some(digits(self.max_length.unwrap_or(MAX_LENGTH))),
-            FieldFault::Unknown | FieldFault::TooMuch => None,
+        let expected = match error {
+            FieldErrorKind::Missing | FieldErrorKind::Type => Some(self.kind.name().to_owned()),
+            FieldErrorKind::TooSmall => self.min.map(digits),
+            FieldErrorKind::TooLarge => self.max.map(digits),
+            FieldErrorKind::TooLong => Some(digits(self.max_length.unwrap_or(MAX_LENGTH))),
+            FieldErrorKind::Unknown | FieldErrorKind::ContextTooLarge => None,
         };
-        Misfit { field: self.name.clone(), error, wanted }
+        FieldError { field: self.name.clone(), error, expected }
     }
 
     /// Checks a value against the type and the bounds of the field.
-    pub(crate) fn check(&self, value: &Data) -> Result<(), FieldFault> {
+    pub(crate) fn check(&self, value: &Data) -> Result<(), FieldErrorKind> {
         let (kind, max_length) = (value.kind(), self.max_length.unwrap_or(MAX_LENGTH));
         let is_optional = self.default == Some(Data::Null);
         match value {
             Data::Null if is_optional => Ok(()),
-            _ if self.kind.common(kind) != Some(self.kind) => Err(FieldFault::Type),
-            Data::Int(number) if self.min.is_some_and(|min| *number < min) => Err(FieldFault::TooSmall),
-            Data::Int(number) if self.max.is_some_and(|max| *number > max) => Err(FieldFault::TooLarge),
-            Data::Text(text)
+            _ if self.kind.unify(kind) != Some(self.kind) => Err(FieldErrorKind::Type),
+            Data::Int(number) if self.min.is_some_and(|min| *number < min) => Err(FieldErrorKind::TooSmall),
+            Data::Int(number) if self.max.is_some_and(|max| *number > max) => Err(FieldErrorKind::TooLarge),
+            Data::String(text)
                 if text.len() as i64 > max_length && text.chars().count() as i64 > max_length =>
             {
-                Err(FieldFault::TooLong)
+                Err(FieldErrorKind::TooLong)
             }
-            Data::List(items) if items.len() as i64 > max_length => Err(FieldFault::TooLong),
-            Data::Null | Data::Bool(_) | Data::Int(_) | Data::Text(_) | Data::List(_) => Ok(()),
+            Data::List(items) if items.len() as i64 > max_length => Err(FieldErrorKind::TooLong),
+            Data::Null | Data::Bool(_) | Data::Int(_) | Data::String(_) | Data::List(_) => Ok(()),
         }
     }
 
@@ -161,11 +161,11 @@ pub(crate) fn to_value(fields: &[Field]) -> Value {
 pub(crate) type Object = BTreeMap<String, Option<Data>>;
 
 /// Parses a JSON object; `None` stands for `{}`.
-pub(crate) fn parse_object(text: Option<&str>, meter: &Meter) -> Result<Object, Misfit> {
+pub(crate) fn parse_object(text: Option<&str>, meter: &Meter) -> Result<Object, FieldError> {
     let Some(text) = text else { return Ok(Object::new()) };
     meter.charge(text.len() / JSON_BYTES_PER_UNIT);
     // This error is only a fallback: `Command::check` has already verified that the text is a JSON object.
-    let no_object = |_| Misfit { field: String::new(), error: FieldFault::Type, wanted: None };
+    let no_object = |_| FieldError { field: String::new(), error: FieldErrorKind::Type, expected: None };
     let object: Map<String, serde_json::Value> = serde_json::from_str(text).map_err(no_object)?;
     Ok(object.into_iter().map(|(name, value)| (name, Data::from_json(&value))).collect())
 }
@@ -176,18 +176,18 @@ pub(crate) fn position(fields: &[Field], name: &str) -> Option<usize> {
 }
 
 /// Reads the values of `fields` from a JSON object and fills in defaults. Fails at the first unknown, missing or invalid field.
-pub(crate) fn read_values(fields: &[Field], object: &Object, meter: &Meter) -> Result<Vec<Data>, Misfit> {
+pub(crate) fn read_values(fields: &[Field], object: &Object, meter: &Meter) -> Result<Vec<Data>, FieldError> {
     meter.charge(FIELD_COST * fields.len());
     if let Some(unknown) = object.keys().find(|name| position(fields, name).is_none()) {
         meter.charge(SUGGESTION_COST * fields.len());
         let close = did_you_mean(unknown, fields.iter().map(|field| field.name.as_str()));
-        let (field, wanted) = (unknown.chars().take(MAX_NAME_CHARS).collect(), close.map(str::to_owned));
-        return Err(Misfit { field, error: FieldFault::Unknown, wanted });
+        let (field, expected) = (unknown.chars().take(MAX_NAME_CHARS).collect(), close.map(str::to_owned));
+        return Err(FieldError { field, error: FieldErrorKind::Unknown, expected });
     }
     let value = |field: &Field| {
         let value = match object.get(&field.name) {
-            Some(value) => value.clone().ok_or_else(|| field.misfit(FieldFault::Type))?,
-            None => field.default.clone().ok_or_else(|| field.misfit(FieldFault::Missing))?,
+            Some(value) => value.clone().ok_or_else(|| field.misfit(FieldErrorKind::Type))?,
+            None => field.default.clone().ok_or_else(|| field.misfit(FieldErrorKind::Missing))?,
         };
         meter.charge(value.check_cost());
         field.check(&value).map_err(|error| field.misfit(error))?;
@@ -198,12 +198,12 @@ pub(crate) fn read_values(fields: &[Field], object: &Object, meter: &Meter) -> R
 }
 
 /// Returns an error that names the largest field if all values together exceed `MAX_CONTEXT_BYTES`.
-pub(crate) fn check_size(fields: &[Field], values: &[Data]) -> Option<Misfit> {
+pub(crate) fn check_size(fields: &[Field], values: &[Data]) -> Option<FieldError> {
     if bytes(values) <= MAX_CONTEXT_BYTES {
         return None;
     }
     let (largest, _) = fields.iter().zip(values).max_by_key(|(_, value)| value.bytes())?;
-    Some(largest.misfit(FieldFault::TooMuch))
+    Some(largest.misfit(FieldErrorKind::ContextTooLarge))
 }
 
 /// The total size of `values`, in bytes.
@@ -278,14 +278,14 @@ fn field(found: &Member, path: &str, report: &mut Report) -> Option<Field> {
             | Value::String(_)
             | Value::Array(_)
             | Value::Object(_)
-            | Value::Faulty => {
-                wrong_kind(&found.item, &path, "an integer", report);
+            | Value::Invalid => {
+                type_mismatch(&found.item, &path, "an integer", report);
                 None
             }
         }
     };
     let (min, max) = (number("min", kind == Type::Int), number("max", kind == Type::Int));
-    let has_length = kind == Type::Text || kind.item().is_some();
+    let has_length = kind == Type::String || kind.item().is_some();
     let max_length = number("maxLength", has_length);
     if let (Some(length), Some(found)) = (max_length, find(members, "maxLength"))
         && !(1..=MAX_LENGTH).contains(&length)
@@ -306,7 +306,7 @@ fn default(members: &[Member], path: &str, field: &mut Field, report: &mut Repor
         let default = data_of(&found.item.value).filter(|data| *data != Data::Null);
         let error = match &default {
             Some(default) => field.check(default).err(),
-            None => Some(FieldFault::Type),
+            None => Some(FieldErrorKind::Type),
         };
         match error {
             _ if optional => {
@@ -334,11 +334,11 @@ fn kind(members: &[Member], written: &Member, path: &str, report: &mut Report) -
         kind
     };
     const SINGLE: [(&str, Type); 4] =
-        [("string", Type::Text), ("int", Type::Int), ("bool", Type::Bool), ("list", Type::Empty)];
+        [("string", Type::String), ("int", Type::Int), ("bool", Type::Bool), ("list", Type::EmptyList)];
     let kind = named(written, "type", &SINGLE, report)?;
     match (kind, find(members, "items")) {
-        (Type::Empty, Some(items)) => named(items, "items", &SINGLE[..3], report)?.list(),
-        (Type::Empty, None) => {
+        (Type::EmptyList, Some(items)) => named(items, "items", &SINGLE[..3], report)?.list(),
+        (Type::EmptyList, None) => {
             let hint = Some("write `items = \"string\"`, \"int\" or \"bool\"".to_owned());
             report.error(written.item.span, path, "a list without `items`", hint);
             None
@@ -358,11 +358,11 @@ fn data_of(value: &Value) -> Option<Data> {
     match value {
         Value::Bool(value) => Some(Data::Bool(*value)),
         Value::Int(number) => Some(Data::Int(*number)),
-        Value::String(text) => Some(Data::Text(text.as_str().into())),
+        Value::String(text) => Some(Data::String(text.as_str().into())),
         Value::Array(items) => {
             Data::list(items.iter().map(|item| data_of(&item.value)).collect::<Option<_>>()?)
         }
-        Value::Null | Value::Object(_) | Value::Faulty => None,
+        Value::Null | Value::Object(_) | Value::Invalid => None,
     }
 }
 
@@ -371,7 +371,7 @@ fn source_of(data: &Data) -> Value {
         Data::Null => Value::Null,
         Data::Bool(value) => Value::Bool(*value),
         Data::Int(number) => Value::Int(*number),
-        Data::Text(text) => Value::string(text),
+        Data::String(text) => Value::string(text),
         Data::List(items) => Value::Array(items.iter().map(|item| source_of(item).into()).collect()),
     }
 }

@@ -3,7 +3,7 @@
 
 use crate::diagnostic::Report;
 use crate::value::Member;
-use crate::wording::{join, shown};
+use crate::wording::{join, quoted};
 
 /// The TOML or JSON keys for one kind of object in a machine definition, such as a state or a transition.
 pub(crate) struct Keys {
@@ -138,7 +138,7 @@ pub(crate) fn check_keys(members: &[Member], path: &str, keys: &Keys, report: &m
         let close = other_name.map(|(_, ours)| format!("did you mean {ours:?}?"));
         let close = close.or_else(|| report.suggestion(key, keys.known.iter().copied()));
         let hint = close.unwrap_or_else(|| format!("{} has {}", keys.what, list(keys.known)));
-        report.error(member.key_span, &path, format!("unknown key {}", shown(key)), Some(hint));
+        report.error(member.key_span, &path, format!("unknown key {}", quoted(key)), Some(hint));
     }
 }
 

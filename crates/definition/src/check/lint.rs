@@ -3,8 +3,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use crate::diagnostic::Report;
-use crate::draft::{Draft, DraftReaction, DraftState, DraftTransition};
-use crate::value::{Item, Trail, Value};
+use crate::draft::{Draft, DraftHandler, DraftState, DraftTransition};
+use crate::value::{Item, KeyPath, Value};
 use crate::wording::{assignment, join};
 
 /// Reports suspicious parts of a definition. `root` is the parsed source text; it is used to locate each warning in that text.
@@ -24,7 +24,7 @@ pub(crate) fn lint(draft: &Draft, root: &Item, report: &mut Report) {
             report.warning(span, &path, message, hint);
         }
         let never = |transition: &&DraftTransition| {
-            transition.guard.as_ref().is_some_and(|guard| guard.is_never_true())
+            transition.guard.as_ref().is_some_and(|guard| guard.is_always_false())
         };
         for transition in transitions(&state.on).chain(&state.on_timeout).filter(never) {
             let message =
@@ -32,7 +32,7 @@ pub(crate) fn lint(draft: &Draft, root: &Item, report: &mut Report) {
             report.warning(span, &path, message, None);
         }
     }
-    large_integers(root, &mut Trail::default(), report);
+    large_integers(root, &mut KeyPath::default(), report);
 }
 
 fn reachable(draft: &Draft) -> BTreeSet<&str> {
@@ -53,17 +53,17 @@ fn reachable(draft: &Draft) -> BTreeSet<&str> {
 /// The states that can follow `state`: through its own events, through machine-wide events, or through its timeout.
 fn targets<'a>(draft: &'a Draft, state: &'a DraftState) -> impl Iterator<Item = &'a str> {
     let own = |event: &String| state.on.iter().any(|(known, _)| known == event);
-    let common = draft.on.iter().filter(move |(event, _)| !state.is_final && !own(event));
-    let transitions = transitions(state.on.iter().chain(common)).chain(&state.on_timeout);
+    let global = draft.on.iter().filter(move |(event, _)| !state.is_final && !own(event));
+    let transitions = transitions(state.on.iter().chain(global)).chain(&state.on_timeout);
     transitions.map(|transition| transition.target.as_str())
 }
 
 fn transitions<'a>(
-    reactions: impl IntoIterator<Item = &'a (String, DraftReaction)>,
+    handlers: impl IntoIterator<Item = &'a (String, DraftHandler)>,
 ) -> impl Iterator<Item = &'a DraftTransition> {
-    reactions.into_iter().flat_map(|(_, reaction)| match reaction {
-        DraftReaction::Go(all) => all.as_slice(),
-        DraftReaction::Ignore => &[],
+    handlers.into_iter().flat_map(|(_, handler)| match handler {
+        DraftHandler::Transitions(all) => all.as_slice(),
+        DraftHandler::Ignore => &[],
     })
 }
 
@@ -76,27 +76,32 @@ fn key_span(root: &Item, state: &str) -> Option<crate::diagnostic::Span> {
 }
 
 /// Warns of integers that other JSON parsers may round.
-fn large_integers(item: &Item, trail: &mut Trail, report: &mut Report) {
+fn large_integers(item: &Item, key_path: &mut KeyPath, report: &mut Report) {
     match &item.value {
         Value::Int(number) if number.unsigned_abs() > MAX_EXACT => {
             let message = "an integer beyond 2^53 is rounded by many readers of JSON";
-            report.warning(item.span, &trail.to_string(), message, Some("write it as a string".to_owned()));
+            report.warning(
+                item.span,
+                &key_path.to_string(),
+                message,
+                Some("write it as a string".to_owned()),
+            );
         }
         Value::Array(items) => {
-            for (place, item) in items.iter().enumerate() {
-                trail.push_place(place);
-                large_integers(item, trail, report);
-                trail.pop();
+            for (index, item) in items.iter().enumerate() {
+                key_path.push_index(index);
+                large_integers(item, key_path, report);
+                key_path.pop();
             }
         }
         Value::Object(members) => {
             for member in members {
-                trail.push_key(&member.key);
-                large_integers(&member.item, trail, report);
-                trail.pop();
+                key_path.push_key(&member.key);
+                large_integers(&member.item, key_path, report);
+                key_path.pop();
             }
         }
-        Value::Int(_) | Value::Null | Value::Bool(_) | Value::String(_) | Value::Faulty => {}
+        Value::Int(_) | Value::Null | Value::Bool(_) | Value::String(_) | Value::Invalid => {}
     }
 }
 

@@ -1,7 +1,7 @@
 //! Helpers to read keys and values from the parsed source of a definition. A value of the wrong type is reported as an error.
 
 use crate::diagnostic::Report;
-use crate::value::{Item, Member, Value, object_word};
+use crate::value::{Item, Member, Value, object_kind};
 
 pub(crate) fn find<'a>(members: &'a [Member], key: &str) -> Option<&'a Member> {
     members.iter().find(|member| member.key == key)
@@ -11,7 +11,7 @@ pub(crate) fn object<'a>(item: &'a Item, path: &str, report: &mut Report) -> Opt
     if let Value::Object(members) = &item.value {
         return Some(members);
     }
-    wrong_kind(item, path, object_word(report.format), report);
+    type_mismatch(item, path, object_kind(report.format), report);
     None
 }
 
@@ -19,16 +19,16 @@ pub(crate) fn string<'a>(item: &'a Item, path: &str, report: &mut Report) -> Opt
     if let Value::String(text) = &item.value {
         return Some(text);
     }
-    wrong_kind(item, path, "a string", report);
+    type_mismatch(item, path, "a string", report);
     None
 }
 
-pub(crate) fn wrong_kind(item: &Item, path: &str, wanted: &str, report: &mut Report) {
-    if item.value != Value::Faulty {
+pub(crate) fn type_mismatch(item: &Item, path: &str, expected: &str, report: &mut Report) {
+    if item.value != Value::Invalid {
         report.error(
             item.span,
             path,
-            format!("expected {wanted}, found {}", item.value.kind(report.format)),
+            format!("expected {expected}, found {}", item.value.kind(report.format)),
             None,
         );
     }

@@ -4,14 +4,14 @@ use std::sync::Arc;
 
 use crate::data::Type;
 use crate::diagnostic::{Report, Span};
-use crate::draft::{DraftReaction, DraftState, DraftTransition, Limit, Reactions, TimeLimit, Timeout};
+use crate::draft::{DraftHandler, DraftState, DraftTransition, Handlers, Limit, Timeout, TimeoutDuration};
 use crate::expression::Expression;
 use crate::keys::{LIMIT_KEYS, TRANSITION_KEYS, check_keys};
-use crate::members::{find, object, string, wrong_kind};
-use crate::parse_expression::{Mistake, Names};
-use crate::validate::{States, description, meta, named};
+use crate::members::{find, object, string, type_mismatch};
+use crate::parse_expression::{CompileError, Declarations};
+use crate::validate::{StateReader, description, meta, named};
 use crate::value::{Item, Member, Value};
-use crate::wording::{join, shown};
+use crate::wording::{join, quoted};
 
 /// The maximum number of alternative transitions for one event.
 const MAX_ALTERNATIVES: usize = 16;
@@ -20,11 +20,11 @@ const MAX_ROLES: usize = 16;
 /// The longest timeout: 100 years, in milliseconds.
 pub(crate) const MAX_TIMEOUT_MS: u64 = 100 * 365 * 24 * 3_600_000;
 
-impl States<'_, '_> {
+impl StateReader<'_, '_> {
     /// Reads the events under the key `on`, with their transitions.
-    pub(crate) fn reactions(&mut self, on: &Member, path: &str) -> Reactions {
+    pub(crate) fn handlers(&mut self, on: &Member, path: &str) -> Handlers {
         let Some(members) = object(&on.item, path, self.report) else { return Vec::new() };
-        let mut reactions = Vec::with_capacity(members.len());
+        let mut handlers = Vec::with_capacity(members.len());
         for member in members {
             let path = join(path, &member.key);
             if member.key == "*" {
@@ -35,21 +35,21 @@ impl States<'_, '_> {
             }
             named(&member.key, member.key_span, &path, self.report);
             if matches!(&member.item.value, Value::String(word) if word == "ignore") {
-                reactions.push((member.key.clone(), DraftReaction::Ignore));
+                handlers.push((member.key.clone(), DraftHandler::Ignore));
                 continue;
             }
             let payload = self.payloads.get(&member.key).map_or(&[][..], Vec::as_slice);
-            let names = Names { context: self.context, event: Some(payload) };
+            let names = Declarations { context: self.context, event: Some(payload) };
             let transitions = self.transitions(member, &path, names);
             if !transitions.is_empty() {
-                reactions.push((member.key.clone(), DraftReaction::Go(transitions)));
+                handlers.push((member.key.clone(), DraftHandler::Transitions(transitions)));
             }
         }
-        reactions
+        handlers
     }
 
     /// Reads one transition, or an array of alternative transitions.
-    fn transitions(&mut self, member: &Member, path: &str, names: Names<'_>) -> Vec<DraftTransition> {
+    fn transitions(&mut self, member: &Member, path: &str, names: Declarations<'_>) -> Vec<DraftTransition> {
         let Value::Array(items) = &member.item.value else {
             return self.transition(&member.item, member.key_span, path, names).into_iter().collect();
         };
@@ -67,9 +67,9 @@ impl States<'_, '_> {
             return Vec::new();
         }
         let mut transitions: Vec<DraftTransition> = Vec::new();
-        for (place, item) in items.iter().enumerate() {
-            let path = if items.len() > 1 { format!("{path}[{place}]") } else { path.to_owned() };
-            if transitions.last().is_some_and(DraftTransition::is_free) {
+        for (index, item) in items.iter().enumerate() {
+            let path = if items.len() > 1 { format!("{path}[{index}]") } else { path.to_owned() };
+            if transitions.last().is_some_and(DraftTransition::is_unconditional) {
                 let hint = Some("give the one before it a `guard` or `roles`".to_owned());
                 self.report.error(item.span, &path, "this transition is never taken", hint);
                 break;
@@ -84,15 +84,15 @@ impl States<'_, '_> {
         item: &Item,
         key_span: Span,
         path: &str,
-        names: Names<'_>,
+        names: Declarations<'_>,
     ) -> Option<DraftTransition> {
         let members = match &item.value {
             Value::String(target) => {
                 return self.is_target(target, item.span, path).then(|| DraftTransition::to(target));
             }
             Value::Object(members) => members,
-            Value::Null | Value::Bool(_) | Value::Int(_) | Value::Array(_) | Value::Faulty => {
-                wrong_kind(
+            Value::Null | Value::Bool(_) | Value::Int(_) | Value::Array(_) | Value::Invalid => {
+                type_mismatch(
                     item,
                     path,
                     "a state's name, \"ignore\" or a transition with `target`",
@@ -109,7 +109,7 @@ impl States<'_, '_> {
         let assign =
             find(members, "assign").map_or_else(Vec::new, |found| self.assignments(found, path, names));
         let roles = find(members, "roles").map_or_else(Vec::new, |found| self.roles(found, path));
-        let reenter = find(members, "reenter").is_some_and(|found| self.truth(found, path));
+        let reenter = find(members, "reenter").is_some_and(|found| self.boolean(found, path));
         let Some(found) = find(members, "target") else {
             let hint = Some("write the state that it goes to".to_owned());
             self.report.error(key_span, path, "a transition without `target`", hint);
@@ -121,9 +121,9 @@ impl States<'_, '_> {
         Some(DraftTransition { target, guard, assign, roles, reenter, description, meta })
     }
 
-    fn truth(&mut self, found: &Member, path: &str) -> bool {
+    fn boolean(&mut self, found: &Member, path: &str) -> bool {
         if !matches!(found.item.value, Value::Bool(_)) {
-            wrong_kind(&found.item, &join(path, &found.key), "true or false", self.report);
+            type_mismatch(&found.item, &join(path, &found.key), "true or false", self.report);
         }
         found.item.value == Value::Bool(true)
     }
@@ -131,7 +131,7 @@ impl States<'_, '_> {
     fn roles(&mut self, found: &Member, path: &str) -> Vec<String> {
         let path = join(path, "roles");
         let Value::Array(items) = &found.item.value else {
-            wrong_kind(&found.item, &path, "an array of roles", self.report);
+            type_mismatch(&found.item, &path, "an array of roles", self.report);
             return Vec::new();
         };
         if items.is_empty() || items.len() > MAX_ROLES {
@@ -154,47 +154,47 @@ impl States<'_, '_> {
         &mut self,
         found: &Member,
         path: &str,
-        names: Names<'_>,
+        names: Declarations<'_>,
     ) -> Vec<(usize, Arc<Expression>)> {
         let path = join(path, "assign");
         let mut assignments = Vec::new();
         for member in object(&found.item, &path, self.report).unwrap_or_default() {
             let path = join(&path, &member.key);
-            let Some(place) = self.context.iter().position(|field| field.name == member.key) else {
+            let Some(index) = self.context.iter().position(|field| field.name == member.key) else {
                 let fields = self.context.iter().map(|field| field.name.as_str());
                 let hint = self.report.suggestion(&member.key, fields);
                 let hint = hint.unwrap_or_else(|| "declare it under `context`".to_owned());
-                let message = format!("the context has no field {}", shown(&member.key));
+                let message = format!("the context has no field {}", quoted(&member.key));
                 self.report.error(member.key_span, &path, message, Some(hint));
                 continue;
             };
-            let value = self.expression(&member.item, &path, self.context[place].kind, names);
-            assignments.extend(value.map(|value| (place, value)));
+            let value = self.expression(&member.item, &path, self.context[index].kind, names);
+            assignments.extend(value.map(|value| (index, value)));
         }
-        assignments.sort_by_key(|(place, _)| *place);
+        assignments.sort_by_key(|(index, _)| *index);
         assignments
     }
 
-    /// Parses an expression that must have the type `wanted`. `null` is accepted too, so that an assignment can clear an optional field.
+    /// Parses an expression that must have the type `expected`. `null` is accepted too, so that an assignment can clear an optional field.
     fn expression(
         &mut self,
         item: &Item,
         path: &str,
-        wanted: Type,
-        names: Names<'_>,
+        expected: Type,
+        names: Declarations<'_>,
     ) -> Option<Arc<Expression>> {
         let text = string(item, path, self.report)?;
         match Expression::read(text, names) {
-            Ok(found) if found.kind == Type::Null || found.kind.common(wanted) == Some(wanted) => {
+            Ok(found) if found.kind == Type::Null || found.kind.unify(expected) == Some(expected) => {
                 Some(Arc::new(found))
             }
             Ok(found) => {
-                let message = format!("expected {}, found {}", wanted.name(), found.kind.name());
+                let message = format!("expected {}, found {}", expected.name(), found.kind.name());
                 self.report.error(item.span, path, message, None);
                 None
             }
-            Err(mistake) => {
-                report_mistake(self.report, item, text, path, mistake);
+            Err(error) => {
+                report_compile_error(self.report, item, text, path, error);
                 None
             }
         }
@@ -238,7 +238,8 @@ impl States<'_, '_> {
         let Some(text) = string(&found.item, &path, self.report) else { return };
         match duration_ms(text).filter(|limit_ms| (1..=MAX_TIMEOUT_MS).contains(limit_ms)) {
             Some(limit_ms) => {
-                draft.timeout = Some(Timeout { text: text.to_owned(), limit: TimeLimit::Fixed(limit_ms) });
+                draft.timeout =
+                    Some(Timeout { text: text.to_owned(), limit: TimeoutDuration::Fixed(limit_ms) });
             }
             None => {
                 let hint = Some("write it as in \"90d\"".to_owned());
@@ -269,7 +270,7 @@ impl States<'_, '_> {
             self.report.error(timeout.key_span, &timeout_path, "a final state cannot have a timeout", hint);
             return;
         }
-        let names = Names { context: self.context, event: None };
+        let names = Declarations { context: self.context, event: None };
         draft.on_timeout = self.transitions(then, &then_path, names);
         match draft.on_timeout.last() {
             Some(last) if last.guard.is_some() => {
@@ -290,7 +291,9 @@ impl States<'_, '_> {
         // A negative duration is out of range, like a duration of zero.
         let negative = text.strip_prefix('-').and_then(duration_ms).map(|_| 0);
         let limit = match duration_ms(text).or(negative) {
-            Some(limit_ms) if (1..=MAX_TIMEOUT_MS).contains(&limit_ms) => Some(TimeLimit::Fixed(limit_ms)),
+            Some(limit_ms) if (1..=MAX_TIMEOUT_MS).contains(&limit_ms) => {
+                Some(TimeoutDuration::Fixed(limit_ms))
+            }
             Some(_) => {
                 let message = "a timeout must be between 1 millisecond and 100 years";
                 self.report.error(timeout.item.span, &timeout_path, message, None);
@@ -304,7 +307,9 @@ impl States<'_, '_> {
                 self.report.error(timeout.item.span, &timeout_path, "invalid duration", hint);
                 None
             }
-            None => self.expression(&timeout.item, &timeout_path, Type::Int, names).map(TimeLimit::Computed),
+            None => {
+                self.expression(&timeout.item, &timeout_path, Type::Int, names).map(TimeoutDuration::Computed)
+            }
         };
         draft.timeout = limit.map(|limit| Timeout { text: text.to_owned(), limit });
     }
@@ -319,12 +324,12 @@ impl States<'_, '_> {
         } else if target.starts_with(['#', '.']) {
             let message = format!(
                 "relative and `#id` targets such as {} are not supported by this version",
-                shown(target)
+                quoted(target)
             );
             (message, Some("write the state's name".to_owned()))
         } else {
             (
-                format!("unknown target {}", shown(target)),
+                format!("unknown target {}", quoted(target)),
                 self.report.suggestion(target, self.names.iter().copied()),
             )
         };
@@ -334,10 +339,10 @@ impl States<'_, '_> {
 }
 
 /// Reports an error in an expression at its position in the source. If the string has escape sequences, the whole string is marked.
-fn report_mistake(report: &mut Report, item: &Item, text: &str, path: &str, mistake: Mistake) {
-    let Mistake { start, end, what, hint } = mistake;
-    let quoted = item.span.end.saturating_sub(item.span.start) == text.len() + 2;
-    let span = if quoted {
+fn report_compile_error(report: &mut Report, item: &Item, text: &str, path: &str, error: CompileError) {
+    let CompileError { start, end, what, hint } = error;
+    let is_verbatim = item.span.end.saturating_sub(item.span.start) == text.len() + 2;
+    let span = if is_verbatim {
         Span { start: item.span.start + 1 + start, end: item.span.start + 1 + end.max(start + 1) }
     } else {
         item.span

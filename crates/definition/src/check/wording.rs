@@ -14,12 +14,12 @@ pub(crate) fn assignment(report: &Report, key: &str, value: &str) -> String {
 
 /// Appends a TOML or JSON key to a dotted path such as `states.New`, for use in error messages.
 pub(crate) fn join(path: &str, key: &str) -> String {
-    let key = if check_name(key).is_ok() { key.to_owned() } else { shown(key) };
+    let key = if check_name(key).is_ok() { key.to_owned() } else { quoted(key) };
     if path.is_empty() { key } else { format!("{path}.{key}") }
 }
 
 /// A text from a user, in quotes, escaped and shortened.
-pub(crate) fn shown(text: &str) -> String {
+pub(crate) fn quoted(text: &str) -> String {
     const MAX_CHARS: usize = 80;
     match text.char_indices().nth(MAX_CHARS) {
         Some((end, _)) => format!("{:?}...", &text[..end]),

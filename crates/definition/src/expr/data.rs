@@ -14,7 +14,7 @@ pub(crate) enum Data {
     Null,
     Bool(bool),
     Int(i64),
-    Text(Arc<str>),
+    String(Arc<str>),
     /// A list of values. Invariant: all items have the same type, and no item is null or a list.
     List(Arc<[Data]>),
 }
@@ -25,12 +25,12 @@ pub(crate) enum Type {
     Null,
     Bool,
     Int,
-    Text,
-    Bools,
-    Ints,
-    Texts,
+    String,
+    BoolList,
+    IntList,
+    StringList,
     /// The empty list, which fits every type of list.
-    Empty,
+    EmptyList,
 }
 
 impl Type {
@@ -40,40 +40,40 @@ impl Type {
             Type::Null => "null",
             Type::Bool => "bool",
             Type::Int => "int",
-            Type::Text => "string",
-            Type::Bools => "a list of bool",
-            Type::Ints => "a list of int",
-            Type::Texts => "a list of string",
-            Type::Empty => "an empty list",
+            Type::String => "string",
+            Type::BoolList => "a list of bool",
+            Type::IntList => "a list of int",
+            Type::StringList => "a list of string",
+            Type::EmptyList => "an empty list",
         }
     }
 
     /// The type of a list whose items have this type. `None` for null and for lists.
     pub(crate) fn list(self) -> Option<Type> {
         match self {
-            Type::Bool => Some(Type::Bools),
-            Type::Int => Some(Type::Ints),
-            Type::Text => Some(Type::Texts),
-            Type::Null | Type::Bools | Type::Ints | Type::Texts | Type::Empty => None,
+            Type::Bool => Some(Type::BoolList),
+            Type::Int => Some(Type::IntList),
+            Type::String => Some(Type::StringList),
+            Type::Null | Type::BoolList | Type::IntList | Type::StringList | Type::EmptyList => None,
         }
     }
 
     /// The type of the items of a list. `Null` for an empty list.
     pub(crate) fn item(self) -> Option<Type> {
         match self {
-            Type::Bools => Some(Type::Bool),
-            Type::Ints => Some(Type::Int),
-            Type::Texts => Some(Type::Text),
-            Type::Empty => Some(Type::Null),
-            Type::Null | Type::Bool | Type::Int | Type::Text => None,
+            Type::BoolList => Some(Type::Bool),
+            Type::IntList => Some(Type::Int),
+            Type::StringList => Some(Type::String),
+            Type::EmptyList => Some(Type::Null),
+            Type::Null | Type::Bool | Type::Int | Type::String => None,
         }
     }
 
     /// The type that is compatible with both `self` and `other`, if there is one. The empty list is compatible with every list type.
-    pub(crate) fn common(self, other: Type) -> Option<Type> {
+    pub(crate) fn unify(self, other: Type) -> Option<Type> {
         match (self, other) {
             (one, other) if one == other => Some(one),
-            (Type::Empty, list) | (list, Type::Empty) if list.item().is_some() => Some(list),
+            (Type::EmptyList, list) | (list, Type::EmptyList) if list.item().is_some() => Some(list),
             _ => None,
         }
     }
@@ -86,8 +86,8 @@ impl Data {
             Data::Null => Type::Null,
             Data::Bool(_) => Type::Bool,
             Data::Int(_) => Type::Int,
-            Data::Text(_) => Type::Text,
-            Data::List(items) => items.first().and_then(|item| item.kind().list()).unwrap_or(Type::Empty),
+            Data::String(_) => Type::String,
+            Data::List(items) => items.first().and_then(|item| item.kind().list()).unwrap_or(Type::EmptyList),
         }
     }
 
@@ -97,7 +97,7 @@ impl Data {
             serde_json::Value::Null => Data::Null,
             serde_json::Value::Bool(value) => Data::Bool(*value),
             serde_json::Value::Number(number) => Data::Int(number.as_i64()?),
-            serde_json::Value::String(text) => Data::Text(text.as_str().into()),
+            serde_json::Value::String(text) => Data::String(text.as_str().into()),
             serde_json::Value::Array(items) => {
                 Data::list(items.iter().map(Data::from_json).collect::<Option<_>>()?)?
             }
@@ -117,9 +117,9 @@ impl Data {
     pub(crate) fn bytes(&self) -> usize {
         match self {
             Data::Null | Data::Bool(_) | Data::Int(_) => NUMBER_BYTES,
-            Data::Text(text) => NUMBER_BYTES + text.len(),
+            Data::String(text) => NUMBER_BYTES + text.len(),
             Data::List(items) => match items.first() {
-                Some(Data::Text(_)) => items.iter().map(Data::bytes).sum(),
+                Some(Data::String(_)) => items.iter().map(Data::bytes).sum(),
                 _ => NUMBER_BYTES * items.len(),
             },
         }
@@ -128,14 +128,14 @@ impl Data {
     /// The cost of [`Data::bytes`], which has to scan a list of strings.
     pub(crate) fn size_cost(&self) -> usize {
         match self {
-            Data::List(items) if self.kind() == Type::Texts => items.len() / ITEMS_PER_UNIT,
-            Data::Null | Data::Bool(_) | Data::Int(_) | Data::Text(_) | Data::List(_) => 0,
+            Data::List(items) if self.kind() == Type::StringList => items.len() / ITEMS_PER_UNIT,
+            Data::Null | Data::Bool(_) | Data::Int(_) | Data::String(_) | Data::List(_) => 0,
         }
     }
 
     /// The cost of validating the value against a field, which may count the characters of a string.
     pub(crate) fn check_cost(&self) -> usize {
-        if let Data::Text(text) = self { text.len() / COPY_BYTES_PER_UNIT } else { self.size_cost() }
+        if let Data::String(text) = self { text.len() / COPY_BYTES_PER_UNIT } else { self.size_cost() }
     }
 
     pub(crate) fn to_json(&self) -> serde_json::Value {
@@ -143,7 +143,7 @@ impl Data {
             Data::Null => serde_json::Value::Null,
             Data::Bool(value) => (*value).into(),
             Data::Int(number) => (*number).into(),
-            Data::Text(text) => (&**text).into(),
+            Data::String(text) => (&**text).into(),
             Data::List(items) => items.iter().map(Data::to_json).collect(),
         }
     }
@@ -156,7 +156,7 @@ impl Data {
                 out.push(3);
                 put_varint(out, number.cast_unsigned());
             }
-            Data::Text(text) => {
+            Data::String(text) => {
                 out.push(4);
                 put_bytes(out, text.as_bytes());
             }
@@ -189,7 +189,7 @@ impl Data {
             0 => Ok(Data::Null),
             1 | 2 => Ok(Data::Bool(kind == 2)),
             3 => Ok(Data::Int(take_varint(rest)?.cast_signed())),
-            4 => Ok(Data::Text(take_text(rest)?.into())),
+            4 => Ok(Data::String(take_text(rest)?.into())),
             _ => Err(fail("an unknown kind of value")),
         }
     }

@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use crate::data::{Data, Type};
 use crate::meter::Meter;
-use crate::parse_expression::{self, Mistake};
+use crate::parse_expression::{self, CompileError};
 
 /// The maximum size of an expression, and of each text that it computes, in bytes.
 pub(crate) const MAX_EXPRESSION_BYTES: usize = 4 * 1024;
@@ -44,14 +44,14 @@ pub(crate) enum Operation {
     Negate(Box<Node>),
     Has(Box<Node>),
     Size(Box<Node>),
-    Binary(Binary, Box<[Node; 2]>),
+    BinaryOp(BinaryOp, Box<[Node; 2]>),
     If(Box<[Node; 3]>),
     List(Vec<Node>),
 }
 
 /// The operations with two operands.
 #[derive(Copy, Clone, PartialEq, Eq, Debug)]
-pub(crate) enum Binary {
+pub(crate) enum BinaryOp {
     Or,
     And,
     Equal,
@@ -87,7 +87,7 @@ pub(crate) struct Scope<'a> {
 
 /// The reason why the evaluation of an expression failed. The log stores variants by number, so add new variants at the end.
 #[derive(Copy, Clone, PartialEq, Eq, Debug, thiserror::Error)]
-pub enum ExpressionFault {
+pub enum EvalErrorKind {
     /// The result does not fit 64 bits.
     #[error("a number does not fit 64 bits")]
     Overflow,
@@ -99,7 +99,7 @@ pub enum ExpressionFault {
     Null,
     /// A list index is out of range.
     #[error("the list has no item at this place")]
-    NoItem,
+    IndexOutOfRange,
     /// A text or a list would be too long.
     #[error("a text or a list would have more than 4,096 bytes or items")]
     TooLong,
@@ -108,34 +108,37 @@ pub enum ExpressionFault {
     Cost,
 }
 
-impl ExpressionFault {
-    pub(crate) const ALL: [ExpressionFault; 6] = [
-        ExpressionFault::Overflow,
-        ExpressionFault::DivisionByZero,
-        ExpressionFault::Null,
-        ExpressionFault::NoItem,
-        ExpressionFault::TooLong,
-        ExpressionFault::Cost,
+impl EvalErrorKind {
+    pub(crate) const ALL: [EvalErrorKind; 6] = [
+        EvalErrorKind::Overflow,
+        EvalErrorKind::DivisionByZero,
+        EvalErrorKind::Null,
+        EvalErrorKind::IndexOutOfRange,
+        EvalErrorKind::TooLong,
+        EvalErrorKind::Cost,
     ];
 }
 
 /// A failed evaluation: the reason, and the byte offset of the failed operation in the text of the expression.
 #[derive(Copy, Clone, PartialEq, Eq, Debug)]
-pub(crate) struct NoValue {
+pub(crate) struct EvalError {
     pub(crate) at: usize,
-    pub(crate) error: ExpressionFault,
+    pub(crate) error: EvalErrorKind,
 }
 
 impl Expression {
     /// Parses an expression and checks its types.
-    pub(crate) fn read(text: &str, names: parse_expression::Names<'_>) -> Result<Expression, Mistake> {
+    pub(crate) fn read(
+        text: &str,
+        names: parse_expression::Declarations<'_>,
+    ) -> Result<Expression, CompileError> {
         let (root, kind) = parse_expression::parse(text, names)?;
         Ok(Expression { text: text.into(), root, kind })
     }
 
     /// Whether the expression is constant and does not evaluate to true.
-    pub(crate) fn is_never_true(&self) -> bool {
-        fn is_fixed(node: &Node) -> bool {
+    pub(crate) fn is_always_false(&self) -> bool {
+        fn is_constant(node: &Node) -> bool {
             match &node.what {
                 Operation::Value(_) => true,
                 Operation::Context(_)
@@ -147,62 +150,62 @@ impl Expression {
                 Operation::Not(operand)
                 | Operation::Negate(operand)
                 | Operation::Has(operand)
-                | Operation::Size(operand) => is_fixed(operand),
-                Operation::Binary(_, operands) => operands.iter().all(is_fixed),
-                Operation::If(parts) => parts.iter().all(is_fixed),
-                Operation::List(items) => items.iter().all(is_fixed),
+                | Operation::Size(operand) => is_constant(operand),
+                Operation::BinaryOp(_, operands) => operands.iter().all(is_constant),
+                Operation::If(parts) => parts.iter().all(is_constant),
+                Operation::List(items) => items.iter().all(is_constant),
             }
         }
         let meter = Meter::default();
         let scope =
             Scope { context: &[], event: &[], state: "", id: "", actor: None, now_ms: 0, meter: &meter };
-        is_fixed(&self.root) && self.value(&scope) != Ok(Data::Bool(true))
+        is_constant(&self.root) && self.value(&scope) != Ok(Data::Bool(true))
     }
 
     /// Evaluates the expression.
-    pub(crate) fn value(&self, scope: &Scope<'_>) -> Result<Data, NoValue> {
-        Evaluation { scope }.value(&self.root)
+    pub(crate) fn value(&self, scope: &Scope<'_>) -> Result<Data, EvalError> {
+        Evaluator { scope }.value(&self.root)
     }
 
     /// Evaluates the expression. Returns null if the expression is an optional field that is not set.
-    pub(crate) fn optional_value(&self, scope: &Scope<'_>) -> Result<Data, NoValue> {
-        Evaluation { scope }.any_value(&self.root)
+    pub(crate) fn optional_value(&self, scope: &Scope<'_>) -> Result<Data, EvalError> {
+        Evaluator { scope }.any_value(&self.root)
     }
 }
 
-struct Evaluation<'a> {
+struct Evaluator<'a> {
     scope: &'a Scope<'a>,
 }
 
-impl Evaluation<'_> {
-    fn value(&self, node: &Node) -> Result<Data, NoValue> {
+impl Evaluator<'_> {
+    fn value(&self, node: &Node) -> Result<Data, EvalError> {
         let value = self.any_value(node)?;
         if value == Data::Null && !matches!(node.what, Operation::Value(_)) {
-            return Err(NoValue { at: node.at, error: ExpressionFault::Null });
+            return Err(EvalError { at: node.at, error: EvalErrorKind::Null });
         }
         Ok(value)
     }
 
     /// Evaluates the expression `node`. Returns null if `node` is an optional field that is not set.
-    fn any_value(&self, node: &Node) -> Result<Data, NoValue> {
-        let fail = |error| NoValue { at: node.at, error };
-        self.pay(1, node)?;
+    fn any_value(&self, node: &Node) -> Result<Data, EvalError> {
+        let fail = |error| EvalError { at: node.at, error };
+        self.charge(1, node)?;
         Ok(match &node.what {
             Operation::Value(value) => value.clone(),
-            Operation::Context(place) => self.scope.context[*place].clone(),
-            Operation::Event(place) => self.scope.event[*place].clone(),
-            Operation::State => Data::Text(self.scope.state.into()),
+            Operation::Context(index) => self.scope.context[*index].clone(),
+            Operation::Event(index) => self.scope.event[*index].clone(),
+            Operation::State => Data::String(self.scope.state.into()),
             Operation::Now => Data::Int(i64::try_from(self.scope.now_ms).unwrap_or(i64::MAX)),
-            Operation::Id => Data::Text(self.scope.id.into()),
-            Operation::Actor => self.scope.actor.map_or(Data::Null, |actor| Data::Text(actor.into())),
+            Operation::Id => Data::String(self.scope.id.into()),
+            Operation::Actor => self.scope.actor.map_or(Data::Null, |actor| Data::String(actor.into())),
             Operation::Has(field) => Data::Bool(self.any_value(field)? != Data::Null),
-            Operation::Not(operand) => Data::Bool(!self.truth(operand)?),
+            Operation::Not(operand) => Data::Bool(!self.boolean(operand)?),
             Operation::Negate(operand) => {
-                Data::Int(self.number(operand)?.checked_neg().ok_or_else(|| fail(ExpressionFault::Overflow))?)
+                Data::Int(self.number(operand)?.checked_neg().ok_or_else(|| fail(EvalErrorKind::Overflow))?)
             }
             Operation::Size(operand) => match self.value(operand)? {
-                Data::Text(text) => {
-                    self.pay(text.len() / COST_BYTES, node)?;
+                Data::String(text) => {
+                    self.charge(text.len() / COST_BYTES, node)?;
                     Data::Int(text.chars().count() as i64)
                 }
                 Data::List(items) => Data::Int(items.len() as i64),
@@ -210,14 +213,14 @@ impl Evaluation<'_> {
             },
             Operation::If(parts) => {
                 let [condition, yes, no] = &**parts;
-                let chosen = if self.truth(condition)? { yes } else { no };
+                let chosen = if self.boolean(condition)? { yes } else { no };
                 self.any_value(chosen)?
             }
             Operation::List(items) => {
                 let items = items.iter().map(|item| self.value(item)).collect::<Result<Vec<_>, _>>()?;
                 Data::List(items.into())
             }
-            Operation::Binary(operator, operands) => self.binary(node, *operator, operands)?,
+            Operation::BinaryOp(operator, operands) => self.binary(node, *operator, operands)?,
         })
     }
 
@@ -225,81 +228,85 @@ impl Evaluation<'_> {
         clippy::wildcard_enum_match_arm,
         reason = "each operator has the operands that its type check permits"
     )]
-    fn binary(&self, node: &Node, operator: Binary, operands: &[Node; 2]) -> Result<Data, NoValue> {
-        let fail = |error| NoValue { at: node.at, error };
+    fn binary(&self, node: &Node, operator: BinaryOp, operands: &[Node; 2]) -> Result<Data, EvalError> {
+        let fail = |error| EvalError { at: node.at, error };
         let [left, right] = operands;
         match operator {
-            Binary::Or => return Ok(Data::Bool(self.truth(left)? || self.truth(right)?)),
-            Binary::And => return Ok(Data::Bool(self.truth(left)? && self.truth(right)?)),
+            BinaryOp::Or => return Ok(Data::Bool(self.boolean(left)? || self.boolean(right)?)),
+            BinaryOp::And => return Ok(Data::Bool(self.boolean(left)? && self.boolean(right)?)),
             _ => {}
         }
-        let compares = matches!(operator, Binary::Equal | Binary::NotEqual);
+        let compares = matches!(operator, BinaryOp::Equal | BinaryOp::NotEqual);
         let operand = |node| if compares { self.any_value(node) } else { self.value(node) };
         let (left, right) = (operand(left)?, operand(right)?);
-        self.pay((left.bytes() + right.bytes()) / COST_BYTES, node)?;
+        self.charge((left.bytes() + right.bytes()) / COST_BYTES, node)?;
         let order = |ordering: std::cmp::Ordering| match operator {
-            Binary::Less => ordering.is_lt(),
-            Binary::LessOrEqual => ordering.is_le(),
-            Binary::Greater => ordering.is_gt(),
+            BinaryOp::Less => ordering.is_lt(),
+            BinaryOp::LessOrEqual => ordering.is_le(),
+            BinaryOp::Greater => ordering.is_gt(),
             _ => ordering.is_ge(),
         };
         Ok(match (operator, left, right) {
-            (Binary::Equal, left, right) => Data::Bool(left == right),
-            (Binary::NotEqual, left, right) => Data::Bool(left != right),
-            (Binary::In, item, Data::List(items)) => Data::Bool(items.contains(&item)),
-            (Binary::At, Data::List(items), Data::Int(place)) => {
-                let item = usize::try_from(place).ok().and_then(|place| items.get(place));
-                item.cloned().ok_or_else(|| fail(ExpressionFault::NoItem))?
+            (BinaryOp::Equal, left, right) => Data::Bool(left == right),
+            (BinaryOp::NotEqual, left, right) => Data::Bool(left != right),
+            (BinaryOp::In, item, Data::List(items)) => Data::Bool(items.contains(&item)),
+            (BinaryOp::At, Data::List(items), Data::Int(index)) => {
+                let item = usize::try_from(index).ok().and_then(|index| items.get(index));
+                item.cloned().ok_or_else(|| fail(EvalErrorKind::IndexOutOfRange))?
             }
-            (Binary::StartsWith, Data::Text(text), Data::Text(part)) => Data::Bool(text.starts_with(&*part)),
-            (Binary::EndsWith, Data::Text(text), Data::Text(part)) => Data::Bool(text.ends_with(&*part)),
-            (Binary::Contains, Data::Text(text), Data::Text(part)) => Data::Bool(text.contains(&*part)),
-            (Binary::Add, Data::Text(one), Data::Text(other)) => {
+            (BinaryOp::StartsWith, Data::String(text), Data::String(part)) => {
+                Data::Bool(text.starts_with(&*part))
+            }
+            (BinaryOp::EndsWith, Data::String(text), Data::String(part)) => {
+                Data::Bool(text.ends_with(&*part))
+            }
+            (BinaryOp::Contains, Data::String(text), Data::String(part)) => Data::Bool(text.contains(&*part)),
+            (BinaryOp::Add, Data::String(one), Data::String(other)) => {
                 if one.len() + other.len() > MAX_EXPRESSION_BYTES {
-                    return Err(fail(ExpressionFault::TooLong));
+                    return Err(fail(EvalErrorKind::TooLong));
                 }
-                Data::Text([&*one, &*other].concat().into())
+                Data::String([&*one, &*other].concat().into())
             }
-            (Binary::Add, Data::List(one), Data::List(other)) => {
+            (BinaryOp::Add, Data::List(one), Data::List(other)) => {
                 if one.len() + other.len() > MAX_EXPRESSION_BYTES {
-                    return Err(fail(ExpressionFault::TooLong));
+                    return Err(fail(EvalErrorKind::TooLong));
                 }
                 Data::List(one.iter().chain(other.iter()).cloned().collect())
             }
             (operator, Data::Int(one), Data::Int(other)) => {
                 let result = match operator {
-                    Binary::Add => one.checked_add(other),
-                    Binary::Subtract => one.checked_sub(other),
-                    Binary::Multiply => one.checked_mul(other),
-                    Binary::Divide | Binary::Remainder if other == 0 => {
-                        return Err(fail(ExpressionFault::DivisionByZero));
+                    BinaryOp::Add => one.checked_add(other),
+                    BinaryOp::Subtract => one.checked_sub(other),
+                    BinaryOp::Multiply => one.checked_mul(other),
+                    BinaryOp::Divide | BinaryOp::Remainder if other == 0 => {
+                        return Err(fail(EvalErrorKind::DivisionByZero));
                     }
-                    Binary::Divide => one.checked_div(other),
-                    Binary::Remainder => one.checked_rem(other),
+                    BinaryOp::Divide => one.checked_div(other),
+                    BinaryOp::Remainder => one.checked_rem(other),
                     _ => return Ok(Data::Bool(order(one.cmp(&other)))),
                 };
-                Data::Int(result.ok_or_else(|| fail(ExpressionFault::Overflow))?)
+                Data::Int(result.ok_or_else(|| fail(EvalErrorKind::Overflow))?)
             }
-            (_, Data::Text(one), Data::Text(other)) => Data::Bool(order(one.cmp(&other))),
+            (_, Data::String(one), Data::String(other)) => Data::Bool(order(one.cmp(&other))),
             _ => unreachable!("the types were checked"),
         })
     }
 
-    fn truth(&self, node: &Node) -> Result<bool, NoValue> {
+    fn boolean(&self, node: &Node) -> Result<bool, EvalError> {
         Ok(self.value(node)? == Data::Bool(true))
     }
 
-    fn number(&self, node: &Node) -> Result<i64, NoValue> {
+    fn number(&self, node: &Node) -> Result<i64, EvalError> {
         match self.value(node)? {
             Data::Int(number) => Ok(number),
-            Data::Null | Data::Bool(_) | Data::Text(_) | Data::List(_) => {
+            Data::Null | Data::Bool(_) | Data::String(_) | Data::List(_) => {
                 unreachable!("the type was checked")
             }
         }
     }
 
-    fn pay(&self, cost: usize, node: &Node) -> Result<(), NoValue> {
-        let fail = NoValue { at: node.at, error: ExpressionFault::Cost };
+    fn charge(&self, cost: usize, node: &Node) -> Result<(), EvalError> {
+        let fail = EvalError { at: node.at, error: EvalErrorKind::Cost };
         if self.scope.meter.charge_expression(cost) { Ok(()) } else { Err(fail) }
     }
 }

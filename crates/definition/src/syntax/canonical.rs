@@ -23,8 +23,8 @@ pub(crate) fn canonical(value: &Value) -> String {
 
 fn write_value(out: &mut String, value: &Value) {
     match value {
-        // `Faulty` cannot occur here, because only valid definitions are converted to canonical JSON.
-        Value::Null | Value::Faulty => out.push_str("null"),
+        // `Invalid` cannot occur here, because only valid definitions are converted to canonical JSON.
+        Value::Null | Value::Invalid => out.push_str("null"),
         Value::Bool(true) => out.push_str("true"),
         Value::Bool(false) => out.push_str("false"),
         Value::Int(number) => {
@@ -33,8 +33,8 @@ fn write_value(out: &mut String, value: &Value) {
         Value::String(text) => write_string(out, text),
         Value::Array(items) => {
             out.push('[');
-            for (place, item) in items.iter().enumerate() {
-                if place > 0 {
+            for (index, item) in items.iter().enumerate() {
+                if index > 0 {
                     out.push(',');
                 }
                 write_value(out, &item.value);
@@ -45,8 +45,8 @@ fn write_value(out: &mut String, value: &Value) {
             let mut sorted: Vec<&Member> = members.iter().collect();
             sorted.sort_by(|a, b| a.key.encode_utf16().cmp(b.key.encode_utf16()));
             out.push('{');
-            for (place, member) in sorted.into_iter().enumerate() {
-                if place > 0 {
+            for (index, member) in sorted.into_iter().enumerate() {
+                if index > 0 {
                     out.push(',');
                 }
                 write_string(out, &member.key);

@@ -2,20 +2,20 @@
 //! This parser accepts no comments and no trailing commas. [`MAX_DEPTH`] limits the nesting, and the caller limits the size.
 
 use crate::diagnostic::{Report, Span};
-use crate::value::{Item, MAX_DEPTH, Member, Trail, Value};
-use crate::wording::shown;
+use crate::value::{Item, KeyPath, MAX_DEPTH, Member, Value};
+use crate::wording::quoted;
 
 /// Parses one JSON value; `None` after a syntax error.
 /// Duplicate keys and numbers other than 64-bit integers are reported as errors too, but they do not stop the parser.
 pub(crate) fn read(source: &str, report: &mut Report) -> Option<Item> {
-    let mut reader = Reader { source, at: 0, trail: Trail::default(), report };
+    let mut reader = Reader { source, at: 0, key_path: KeyPath::default(), report };
     if source.starts_with('\u{feff}') {
         reader.at = '\u{feff}'.len_utf8();
     }
     match reader.document() {
         Ok(item) => Some(item),
-        Err(Stop { span, message, hint }) => {
-            reader.report.error(span, &reader.trail.to_string(), message, hint.map(str::to_owned));
+        Err(SyntaxError { span, message, hint }) => {
+            reader.report.error(span, &reader.key_path.to_string(), message, hint.map(str::to_owned));
             None
         }
     }
@@ -24,19 +24,19 @@ pub(crate) fn read(source: &str, report: &mut Report) -> Option<Item> {
 struct Reader<'a, 'r> {
     source: &'a str,
     at: usize,
-    trail: Trail,
+    key_path: KeyPath,
     report: &'r mut Report,
 }
 
 /// A JSON syntax error, which stops the parser.
-struct Stop {
+struct SyntaxError {
     span: Span,
     message: String,
     hint: Option<&'static str>,
 }
 
 impl Reader<'_, '_> {
-    fn document(&mut self) -> Result<Item, Stop> {
+    fn document(&mut self) -> Result<Item, SyntaxError> {
         self.space();
         let item = self.item(0)?;
         self.space();
@@ -46,7 +46,7 @@ impl Reader<'_, '_> {
         }
     }
 
-    fn item(&mut self, depth: usize) -> Result<Item, Stop> {
+    fn item(&mut self, depth: usize) -> Result<Item, SyntaxError> {
         let start = self.at;
         if depth > MAX_DEPTH && matches!(self.peek(), Some(b'{' | b'[')) {
             return Err(self.stop_here(format!("nested more than {MAX_DEPTH} deep")));
@@ -64,7 +64,7 @@ impl Reader<'_, '_> {
         Ok(Item { value, span: Span { start, end: self.at } })
     }
 
-    fn object(&mut self, depth: usize) -> Result<Value, Stop> {
+    fn object(&mut self, depth: usize) -> Result<Value, SyntaxError> {
         self.at += 1;
         let mut members: Vec<Member> = Vec::new();
         let mut seen = std::collections::BTreeSet::new();
@@ -85,19 +85,19 @@ impl Reader<'_, '_> {
                 return Err(self.unexpected("`:` after the key", None));
             }
             self.space();
-            self.trail.push_key(&key);
+            self.key_path.push_key(&key);
             let item = self.item(depth + 1)?;
             if seen.insert(key.clone()) {
                 members.push(Member { key, key_span, item });
             } else {
                 self.report.error(
                     key_span,
-                    &self.trail.to_string(),
-                    format!("duplicate key {}", shown(&key)),
+                    &self.key_path.to_string(),
+                    format!("duplicate key {}", quoted(&key)),
                     None,
                 );
             }
-            self.trail.pop();
+            self.key_path.pop();
             self.space();
             if self.eat(b'}') {
                 return Ok(Value::Object(members));
@@ -108,7 +108,7 @@ impl Reader<'_, '_> {
         }
     }
 
-    fn array(&mut self, depth: usize) -> Result<Value, Stop> {
+    fn array(&mut self, depth: usize) -> Result<Value, SyntaxError> {
         self.at += 1;
         let mut items = Vec::new();
         self.space();
@@ -120,9 +120,9 @@ impl Reader<'_, '_> {
             if self.peek() == Some(b']') {
                 return Err(self.unexpected("a value", self.comma_hint()));
             }
-            self.trail.push_place(items.len());
+            self.key_path.push_index(items.len());
             items.push(self.item(depth + 1)?);
-            self.trail.pop();
+            self.key_path.pop();
             self.space();
             if self.eat(b']') {
                 return Ok(Value::Array(items));
@@ -133,7 +133,7 @@ impl Reader<'_, '_> {
         }
     }
 
-    fn string(&mut self) -> Result<String, Stop> {
+    fn string(&mut self) -> Result<String, SyntaxError> {
         self.at += 1;
         let mut text = String::new();
         loop {
@@ -149,7 +149,7 @@ impl Reader<'_, '_> {
                 Some(b'\\') => text.push(self.escape()?),
                 Some(_) => {
                     let message = "a control character in a string";
-                    return Err(Stop {
+                    return Err(SyntaxError {
                         hint: Some("write it as an escape, a line break as \\n"),
                         ..self.stop_here(message)
                     });
@@ -159,7 +159,7 @@ impl Reader<'_, '_> {
         }
     }
 
-    fn escape(&mut self) -> Result<char, Stop> {
+    fn escape(&mut self) -> Result<char, SyntaxError> {
         let start = self.at;
         self.at += 1;
         let escaped = self.peek();
@@ -179,7 +179,7 @@ impl Reader<'_, '_> {
     }
 
     /// The character of `\uXXXX`, or of a surrogate pair.
-    fn unicode_escape(&mut self, start: usize) -> Result<char, Stop> {
+    fn unicode_escape(&mut self, start: usize) -> Result<char, SyntaxError> {
         let first = self.four_hex_digits(start)?;
         let mut code = u32::from(first);
         if (0xd800..0xdc00).contains(&first) && self.source[self.at..].starts_with("\\u") {
@@ -192,7 +192,7 @@ impl Reader<'_, '_> {
         char::from_u32(code).ok_or_else(|| self.stop_from(start, "an incomplete surrogate pair in a string"))
     }
 
-    fn four_hex_digits(&mut self, start: usize) -> Result<u16, Stop> {
+    fn four_hex_digits(&mut self, start: usize) -> Result<u16, SyntaxError> {
         let digits = self.source.get(self.at..self.at + 4);
         let digits = digits.filter(|digits| digits.bytes().all(|byte| byte.is_ascii_hexdigit()));
         let Some(code) = digits.and_then(|digits| u16::from_str_radix(digits, 16).ok()) else {
@@ -202,7 +202,7 @@ impl Reader<'_, '_> {
         Ok(code)
     }
 
-    fn number(&mut self) -> Result<Value, Stop> {
+    fn number(&mut self) -> Result<Value, SyntaxError> {
         let start = self.at;
         let negative = self.eat(b'-');
         let leading_zero = self.peek() == Some(b'0');
@@ -233,8 +233,8 @@ impl Reader<'_, '_> {
         }
         let hint = Some("write other numbers as strings".to_owned());
         let span = Span { start, end: self.at };
-        self.report.error(span, &self.trail.to_string(), "this number is not a 64-bit integer", hint);
-        Ok(Value::Faulty)
+        self.report.error(span, &self.key_path.to_string(), "this number is not a 64-bit integer", hint);
+        Ok(Value::Invalid)
     }
 
     fn digits(&mut self) -> usize {
@@ -245,7 +245,7 @@ impl Reader<'_, '_> {
         self.at - start
     }
 
-    fn word(&mut self, word: &str, value: Value) -> Result<Value, Stop> {
+    fn word(&mut self, word: &str, value: Value) -> Result<Value, SyntaxError> {
         if self.source[self.at..].starts_with(word) {
             self.at += word.len();
             Ok(value)
@@ -275,7 +275,7 @@ impl Reader<'_, '_> {
         before.ends_with(',').then_some("JSON allows no comma after the last item")
     }
 
-    fn unexpected(&self, wanted: &str, hint: Option<&'static str>) -> Stop {
+    fn unexpected(&self, expected: &str, hint: Option<&'static str>) -> SyntaxError {
         let rest = &self.source[self.at..];
         let hint = if rest.starts_with("//") || rest.starts_with("/*") || rest.starts_with('#') {
             Some("JSON has no comments: write the definition in TOML, or use `description` or `meta`")
@@ -283,16 +283,16 @@ impl Reader<'_, '_> {
             hint
         };
         let found = rest.chars().next().map_or("the end of the document".to_owned(), |c| format!("{c:?}"));
-        Stop { hint, ..self.stop_here(format!("expected {wanted}, found {found}")) }
+        SyntaxError { hint, ..self.stop_here(format!("expected {expected}, found {found}")) }
     }
 
-    fn stop_here(&self, message: impl Into<String>) -> Stop {
+    fn stop_here(&self, message: impl Into<String>) -> SyntaxError {
         self.stop_from(self.at, message)
     }
 
-    fn stop_from(&self, start: usize, message: impl Into<String>) -> Stop {
+    fn stop_from(&self, start: usize, message: impl Into<String>) -> SyntaxError {
         let next = self.source[self.at..].chars().next().map_or(0, char::len_utf8);
         let end = if self.at > start { self.at } else { self.at + next };
-        Stop { span: Span { start, end }, message: message.into(), hint: None }
+        SyntaxError { span: Span { start, end }, message: message.into(), hint: None }
     }
 }

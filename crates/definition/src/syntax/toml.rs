@@ -4,7 +4,7 @@ use toml::Spanned;
 use toml::de::{DeTable, DeValue};
 
 use crate::diagnostic::{Report, Span};
-use crate::value::{Item, MAX_DEPTH, Member, Trail, Value};
+use crate::value::{Item, KeyPath, MAX_DEPTH, Member, Value};
 
 /// Parses a TOML document. Returns `None` after a syntax error, because validating a partial tree would report misleading errors.
 /// A duplicate key is reported as an error, but the tree is still returned.
@@ -21,13 +21,13 @@ pub(crate) fn read(source: &str, report: &mut Report) -> Option<Item> {
             report.error(span, "", error.message(), None);
         }
     }
-    let mut reader = Reader { trail: Trail::default(), report };
+    let mut reader = Reader { key_path: KeyPath::default(), report };
     let value = reader.table(document.into_inner(), 0, Span::default());
     whole.then_some(Item { value, span: Span::default() })
 }
 
 struct Reader<'r> {
-    trail: Trail,
+    key_path: KeyPath,
     report: &'r mut Report,
 }
 
@@ -36,15 +36,15 @@ impl Reader<'_> {
         if depth > MAX_DEPTH {
             self.too_deep(span);
             dismantle(DeValue::Table(table));
-            return Value::Faulty;
+            return Value::Invalid;
         }
         let mut members = Vec::with_capacity(table.len());
         for (key, value) in table {
             let key_span = span_of(&key);
             let key = key.into_inner().into_owned();
-            self.trail.push_key(&key);
+            self.key_path.push_key(&key);
             let item = self.item(value, depth + 1, key_span);
-            self.trail.pop();
+            self.key_path.pop();
             members.push(Member { key, key_span, item });
         }
         members.sort_by_key(|member| member.key_span);
@@ -67,18 +67,18 @@ impl Reader<'_> {
             DeValue::Float(_) => self.no_integer(span),
             DeValue::Datetime(_) => {
                 self.report.error(span, "", "JSON has no dates", Some("write it as a string".to_owned()));
-                Value::Faulty
+                Value::Invalid
             }
             DeValue::Array(items) if depth > MAX_DEPTH => {
                 self.too_deep(span);
                 dismantle(DeValue::Array(items));
-                Value::Faulty
+                Value::Invalid
             }
             DeValue::Array(items) => {
-                let item = |(place, item)| {
-                    self.trail.push_place(place);
+                let item = |(index, item)| {
+                    self.key_path.push_index(index);
                     let item = self.item(item, depth + 1, span);
-                    self.trail.pop();
+                    self.key_path.pop();
                     item
                 };
                 Value::Array(items.into_iter().enumerate().map(item).collect())
@@ -90,12 +90,17 @@ impl Reader<'_> {
 
     fn no_integer(&mut self, span: Span) -> Value {
         let hint = Some("write other numbers as strings".to_owned());
-        self.report.error(span, &self.trail.to_string(), "this number is not a 64-bit integer", hint);
-        Value::Faulty
+        self.report.error(span, &self.key_path.to_string(), "this number is not a 64-bit integer", hint);
+        Value::Invalid
     }
 
     fn too_deep(&mut self, span: Span) {
-        self.report.error(span, &self.trail.to_string(), format!("nested more than {MAX_DEPTH} deep"), None);
+        self.report.error(
+            span,
+            &self.key_path.to_string(),
+            format!("nested more than {MAX_DEPTH} deep"),
+            None,
+        );
     }
 }
 

@@ -26,7 +26,7 @@ pub(crate) enum Value {
     /// report and skip duplicates.
     Object(Vec<Member>),
     /// A value with an error that the parser has reported already. Validation ignores it.
-    Faulty,
+    Invalid,
 }
 
 /// A key and its value.
@@ -46,8 +46,8 @@ impl Value {
             Value::Int(_) => "an integer",
             Value::String(_) => "a string",
             Value::Array(_) => "an array",
-            Value::Object(_) => object_word(format),
-            Value::Faulty => "a faulty value",
+            Value::Object(_) => object_kind(format),
+            Value::Invalid => "a faulty value",
         }
     }
 
@@ -58,7 +58,7 @@ impl Value {
 }
 
 /// The word for an object in error messages: "a table" in TOML, "an object" in JSON.
-pub(crate) fn object_word(format: Format) -> &'static str {
+pub(crate) fn object_kind(format: Format) -> &'static str {
     match format {
         Format::Toml => "a table",
         Format::Json => "an object",
@@ -78,17 +78,17 @@ pub(crate) fn member(key: &str, value: Value) -> Member {
 
 /// The path of keys that leads to a value. It is formatted only when an error is reported, because a source may have very many values.
 #[derive(Default)]
-pub(crate) struct Trail {
+pub(crate) struct KeyPath {
     parts: Vec<String>,
 }
 
-impl Trail {
+impl KeyPath {
     pub(crate) fn push_key(&mut self, key: &str) {
         self.parts.push(join("", key));
     }
 
-    pub(crate) fn push_place(&mut self, place: usize) {
-        self.parts.push(format!("[{place}]"));
+    pub(crate) fn push_index(&mut self, index: usize) {
+        self.parts.push(format!("[{index}]"));
     }
 
     pub(crate) fn pop(&mut self) {
@@ -96,10 +96,10 @@ impl Trail {
     }
 }
 
-impl std::fmt::Display for Trail {
+impl std::fmt::Display for KeyPath {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        for (place, part) in self.parts.iter().enumerate() {
-            let dot = if place > 0 && !part.starts_with('[') { "." } else { "" };
+        for (index, part) in self.parts.iter().enumerate() {
+            let dot = if index > 0 && !part.starts_with('[') { "." } else { "" };
             write!(f, "{dot}{part}")?;
         }
         Ok(())

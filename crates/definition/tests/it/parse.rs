@@ -15,9 +15,9 @@ pub(crate) fn check(format: Format, source: &str, expected: &str) {
         !checked.errors.is_empty(),
         "a definition exactly without errors"
     );
-    let told = checked.errors.iter().chain(&checked.warnings).map(|one| one.render(file, source));
-    let told = told.collect::<Vec<_>>().join("\n");
-    assert!(told == expected, "--- told\n{told}\n--- expected\n{expected}");
+    let summary = checked.errors.iter().chain(&checked.warnings).map(|one| one.render(file, source));
+    let summary = summary.collect::<Vec<_>>().join("\n");
+    assert!(summary == expected, "--- told\n{summary}\n--- expected\n{expected}");
 }
 
 #[test]
@@ -472,9 +472,9 @@ fn every_key_of_the_format_that_this_version_lacks_is_refused_by_name() {
 #[test]
 fn text_that_is_not_utf_8_is_one_fault_at_its_place() {
     let checked = parse_bytes(b"format = 1\nmachine = \"\xff\"", Format::Toml);
-    let told: Vec<_> =
+    let summary: Vec<_> =
         checked.errors.iter().map(|error| (error.message.as_str(), error.line, error.column)).collect();
-    assert_eq!(told, [("the text is not UTF-8", 2, 12)]);
+    assert_eq!(summary, [("the text is not UTF-8", 2, 12)]);
     assert!(parse_bytes(b"", Format::Json).definition.is_none());
 }
 
@@ -512,7 +512,7 @@ proptest! {
             let at = place.index(letters.len());
             match kind {
                 0 => { letters.remove(at); }
-                1 => letters[at] = STRANGERS[other.index(STRANGERS.len())],
+                1 => letters[at] = NOISE[other.index(NOISE.len())],
                 _ => { let from = other.index(letters.len()); let chunk: Vec<_> = letters[from..].iter().take(20).copied().collect();
                        letters.splice(at..at, chunk); }
             }
@@ -520,14 +520,14 @@ proptest! {
         let source: String = letters.into_iter().collect();
         let checked = parse(&source, format);
         prop_assert_eq!(checked.definition.is_none(), !checked.errors.is_empty());
-        for told in checked.errors.iter().chain(&checked.warnings) {
-            prop_assert!(told.span.start <= told.span.end && told.span.end <= source.len());
-            prop_assert!(told.render("file", &source).lines().count() >= 5);
+        for summary in checked.errors.iter().chain(&checked.warnings) {
+            prop_assert!(summary.span.start <= summary.span.end && summary.span.end <= source.len());
+            prop_assert!(summary.render("file", &source).lines().count() >= 5);
         }
     }
 }
 
-const STRANGERS: [char; 16] =
+const NOISE: [char; 16] =
     ['"', '\'', '{', '}', '[', ']', '=', ':', ',', '.', '\\', '\n', '\u{0}', '\u{2028}', '🦀', '9'];
 
 const TOML: &str = r#"

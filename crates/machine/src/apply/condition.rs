@@ -8,7 +8,7 @@ use crate::expression::{Expression, Scope};
 use crate::instance::Instance;
 use crate::machine::Machine;
 use crate::meter::{ITEMS_PER_UNIT, LOOKUP_COST, Meter, SUGGESTION_COST};
-use crate::parse_expression::Names;
+use crate::parse_expression::Declarations;
 
 /// A filter expression for instances: its text, and a cache of its parsed form for each version of the machine.
 pub(crate) struct Condition<'a> {
@@ -73,11 +73,11 @@ impl<'a> Condition<'a> {
 
 fn read(text: &str, definition: &Definition, meter: &Meter) -> Result<Expression, String> {
     meter.charge(LOOKUP_COST + text.len());
-    let names = Names { context: definition.context(), event: None };
-    let condition = Expression::read(text, names).map_err(|mistake| {
+    let names = Declarations { context: definition.context(), event: None };
+    let condition = Expression::read(text, names).map_err(|error| {
         meter.charge(SUGGESTION_COST * definition.context().len());
-        let hint = mistake.hint.map(|hint| format!("; {hint}")).unwrap_or_default();
-        format!("{}, at character {}{hint}", mistake.what, mistake.start + 1)
+        let hint = error.hint.map(|hint| format!("; {hint}")).unwrap_or_default();
+        format!("{}, at character {}{hint}", error.what, error.start + 1)
     })?;
     if condition.kind != Type::Bool {
         return Err(format!("the condition is {}, not true or false", condition.kind.name()));

@@ -7,31 +7,31 @@ use std::sync::Arc;
 use quorate_api::migration::{MigrationPlan, MigrationRow};
 use quorate_replica::state_machine::Context;
 
-use crate::agenda::Aged;
+use crate::agenda::AgeKey;
 use crate::data::Data;
 use crate::definition::{Definition, StateId};
-use crate::draft::{Migration, TimeLimit};
+use crate::draft::{Migration, TimeoutDuration};
 use crate::expression::Scope;
-use crate::fields::{self, Field, FieldFault, check_size};
-use crate::fire::{Subject, deadline, deadline_or_now};
-use crate::instance::{Extra, Instance, MigratingInstance, Stamp};
+use crate::fields::{self, Field, FieldErrorKind, check_size};
+use crate::fire::{EvalContext, deadline, deadline_or_now};
+use crate::instance::{Instance, MigratingInstance, RecordMeta, RequestDetails};
 use crate::keys::{MIGRATION_KEYS, check_keys};
 use crate::machine::Machine;
 use crate::members::{find, object, string};
 use crate::meter::{FIELD_COST, ITEMS_PER_UNIT, LOOKUP_COST, Meter, VERSION_COST};
-use crate::parse_expression::Names;
-use crate::query::{QueryError, read_aged, write_aged};
-use crate::reason::{Reason, ValueOf};
+use crate::parse_expression::Declarations;
+use crate::query::{QueryError, format_age_cursor, parse_age_cursor};
+use crate::reason::{FieldSource, Reason};
 use crate::registry::{Registry, state_of};
 use crate::reply::{Migrated, Rejected, Reply};
-use crate::validate::States;
+use crate::validate::StateReader;
 use crate::value::{Member, Value};
 use crate::wording::join;
 
 /// The maximum number of instances that one command migrates. It bounds the time that other commands wait.
-const MAX_MOVES: usize = 1_000;
+const MAX_MIGRATION_BATCH: usize = 1_000;
 
-impl States<'_, '_> {
+impl StateReader<'_, '_> {
     /// Reads the `migrate` section: the rules for moving instances of an older version to this version.
     pub(crate) fn migration(&mut self, found: &Member) -> Option<Migration> {
         let members = object(&found.item, "migrate", self.report)?;
@@ -60,7 +60,7 @@ impl States<'_, '_> {
         let mut readable: Vec<Field> =
             context.iter().chain(self.context.iter().filter(is_own)).cloned().collect();
         readable.sort_by(|a, b| a.name.cmp(&b.name));
-        let names = Names { context: &readable, event: None };
+        let names = Declarations { context: &readable, event: None };
         let assign =
             find(members, "assign").map_or_else(Vec::new, |found| self.assignments(found, "migrate", names));
         Some(Migration { from, states, context, readable, assign })
@@ -83,7 +83,7 @@ impl Machine {
 
     /// Returns the chain of definitions through which an instance migrates from `version` to the newest version. From a version `v`, the chain jumps
     /// to the newest definition with `migrate.from = v`. If there is none, it continues with the next higher version.
-    fn way<'a>(
+    fn migration_path<'a>(
         &'a self,
         shortcuts: &'a Shortcuts,
         mut version: u64,
@@ -99,9 +99,9 @@ impl Machine {
     }
 
     /// The (version, state) pairs that have instances, except those of the newest version.
-    fn old_places(&self) -> Vec<(u64, StateId)> {
+    fn occupied_in_old_versions(&self) -> Vec<(u64, StateId)> {
         let latest = self.latest().version();
-        self.all_places().into_iter().filter(|(version, _)| *version < latest).collect()
+        self.all_occupied().into_iter().filter(|(version, _)| *version < latest).collect()
     }
 }
 
@@ -117,14 +117,13 @@ impl Registry {
         let row = |(version, state): (u64, StateId)| {
             let old = &found.versions[&version];
             let (mut name, mut error, mut before) = (old.state_name(state), None, old);
-            for next in found.way(&shortcuts, version) {
-                name = next.counterpart(before, name);
-                error = error.or_else(|| next.obstacle(before, name));
+            for next in found.migration_path(&shortcuts, version) {
+                name = next.renamed_state(before, name);
+                error = error.or_else(|| next.blocker(before, name));
                 before = next;
             }
             let to = error.is_none().then(|| name.to_owned());
-            let error =
-                error.or_else(|| self.try_to_move(found, &shortcuts, (version, state), now_ms, &meter));
+            let error = error.or_else(|| self.dry_run(found, &shortcuts, (version, state), now_ms, &meter));
             MigrationRow {
                 version,
                 state: old.state_name(state).to_owned(),
@@ -133,12 +132,12 @@ impl Registry {
                 error,
             }
         };
-        let rows = found.old_places().into_iter().map(row).collect();
+        let rows = found.occupied_in_old_versions().into_iter().map(row).collect();
         Ok(MigrationPlan { machine: machine.to_owned(), version: found.latest().version(), rows })
     }
 
     /// Dry run: tries to migrate the instances with the given version and state, until the budget is spent. Returns the first failure.
-    fn try_to_move(
+    fn dry_run(
         &self,
         machine: &Machine,
         shortcuts: &Shortcuts,
@@ -148,8 +147,10 @@ impl Registry {
     ) -> Option<String> {
         let (name, mut last) = (machine.latest().shared_name(), None);
         while !meter.is_exhausted() {
-            let (_, id) = last.insert(self.agenda.oldest(&name, &[place], last.as_ref())?.clone());
-            if let Err(reason) = travel(machine, shortcuts, id, machine.instances.get(id)?, now_ms, meter) {
+            let (_, id) = last.insert(self.indexes.oldest(&name, &[place], last.as_ref())?.clone());
+            if let Err(reason) =
+                migrate_to_latest(machine, shortcuts, id, machine.instances.get(id)?, now_ms, meter)
+            {
                 return Some(format!("{id}: {}", reason.detail()));
             }
         }
@@ -184,7 +185,7 @@ impl Registry {
         let (first, resume) = after.and_then(read_cursor).unwrap_or_default();
         let versions: Vec<u64> =
             machine.versions.keys().copied().filter(|version| (first..latest).contains(version)).collect();
-        let mut looked_at = 0;
+        let mut scanned = 0;
         'batch: for version in versions {
             let mut last = resume.clone().filter(|_| version == first);
             if meter.is_exhausted() {
@@ -193,14 +194,14 @@ impl Registry {
             }
             let machine = &self.machines[&name];
             meter.charge(machine.versions[&version].state_count() / ITEMS_PER_UNIT);
-            let places = machine.places_of(version);
-            while let Some(oldest) = self.agenda.oldest(&name, &places, last.as_ref()).cloned() {
-                if looked_at == MAX_MOVES || meter.is_exhausted() {
+            let occupied = machine.occupied_in_version(version);
+            while let Some(oldest) = self.indexes.oldest(&name, &occupied, last.as_ref()).cloned() {
+                if scanned == MAX_MIGRATION_BATCH || meter.is_exhausted() {
                     reply.next = Some(write_cursor(version, last.as_ref()));
                     break 'batch;
                 }
-                looked_at += 1;
-                meter.charge(places.len());
+                scanned += 1;
+                meter.charge(occupied.len());
                 let (_, id) = last.insert(oldest);
                 self.migrate_instance(context, (&name, id), &shortcuts, &mut reply, meter);
             }
@@ -221,11 +222,11 @@ impl Registry {
         let machine = &self.machines[name];
         // The instance may be gone: `time_out` above deletes an instance whose retention time in a final state has expired.
         let Some(instance) = machine.instances.get(id) else { return };
-        match travel(machine, shortcuts, id, instance, context.timestamp_ms, meter) {
+        match migrate_to_latest(machine, shortcuts, id, instance, context.timestamp_ms, meter) {
             Ok(migrating) => {
-                let stamp = Stamp::with(context, Extra::default());
+                let meta = RecordMeta::with(context, RequestDetails::default());
                 self.change(name, id, meter, |instance, limits| {
-                    instance.migrate(reply.version, migrating, stamp, limits);
+                    instance.migrate(reply.version, migrating, meta, limits);
                 });
                 reply.moved += 1;
             }
@@ -240,17 +241,17 @@ impl Registry {
 }
 
 /// A cursor names a version, and the last instance of that version that was tried, if any.
-fn write_cursor(version: u64, last: Option<&Aged>) -> String {
-    format!("{version} {}", last.map(write_aged).unwrap_or_default())
+fn write_cursor(version: u64, last: Option<&AgeKey>) -> String {
+    format!("{version} {}", last.map(format_age_cursor).unwrap_or_default())
 }
 
-fn read_cursor(cursor: &str) -> Option<(u64, Option<Aged>)> {
+fn read_cursor(cursor: &str) -> Option<(u64, Option<AgeKey>)> {
     let (version, last) = cursor.split_once(' ')?;
-    Some((version.parse().ok()?, read_aged(last)))
+    Some((version.parse().ok()?, parse_age_cursor(last)))
 }
 
 /// Computes the state, context and deadline that the instance would have after a migration to the newest version.
-fn travel(
+fn migrate_to_latest(
     machine: &Machine,
     shortcuts: &Shortcuts,
     id: &str,
@@ -263,12 +264,12 @@ fn travel(
     let mut before = machine.definition_of(instance);
     // The chain of versions has a budget of its own, so that an instance does not fail because of its position in the batch.
     let own = Meter::default();
-    let migrated = machine.way(shortcuts, instance.version).try_fold(start, |migrating, next| {
+    let migrated = machine.migration_path(shortcuts, instance.version).try_fold(start, |migrating, next| {
         if own.is_exhausted() {
             return Err(Reason::OverBudget);
         }
         let old = std::mem::replace(&mut before, next);
-        next.take_over(old, migrating, id, now_ms, &own)
+        next.migrate_one_version(old, migrating, id, now_ms, &own)
     });
     meter.charge(own.spent());
     migrated
@@ -281,14 +282,14 @@ impl Definition {
     }
 
     /// Translates a state name of the definition `old` to its name in this definition, following the renames in `migrate.states`.
-    fn counterpart<'a>(&'a self, old: &Definition, name: &'a str) -> &'a str {
+    fn renamed_state<'a>(&'a self, old: &Definition, name: &'a str) -> &'a str {
         let renamed = self.migration_of(old).and_then(|migration| migration.states.get(name));
         renamed.map_or(name, String::as_str)
     }
 
     /// Checks for a problem that blocks every migration from `old` into `state`: the state does not exist, or a new required field gets no value.
     /// Returns the error message.
-    fn obstacle(&self, old: &Definition, state: &str) -> Option<String> {
+    fn blocker(&self, old: &Definition, state: &str) -> Option<String> {
         if self.state(state).is_none() {
             return Some(format!("version {} has no state {state:?}", self.version()));
         }
@@ -306,7 +307,7 @@ impl Definition {
     }
 
     /// Migrates the state, context and deadline of an instance from the definition `old` to this definition.
-    fn take_over(
+    fn migrate_one_version(
         &self,
         old: &Definition,
         migrating: MigratingInstance,
@@ -317,7 +318,7 @@ impl Definition {
         let MigratingInstance { state, context: values, timer_ms, deadline_ms } = migrating;
         meter.charge(LOOKUP_COST);
         let name = old.state_name(state);
-        let target = self.counterpart(old, name);
+        let target = self.renamed_state(old, name);
         let to =
             self.state(target).ok_or_else(|| Reason::UnknownState { to: target.to_owned(), close: None })?;
         let value_of = |field: &Field| {
@@ -333,7 +334,8 @@ impl Definition {
             readable.iter().map(|field| value_of(field).unwrap_or(Data::Null)).collect();
         let scope = Scope { context: &readable, event: &[], state: name, id, actor: None, now_ms, meter };
         let value = |(place, field): (usize, &Field)| {
-            let misfit = |error| Reason::Value { of: ValueOf::Migration, misfit: field.misfit(error) };
+            let misfit =
+                |error| Reason::InvalidField { of: FieldSource::Migration, misfit: field.misfit(error) };
             let Some((_, value)) = assign.iter().find(|(assigned, _)| *assigned == place) else {
                 let place = fields::position(old.context(), &field.name);
                 let place = place.filter(|place| old.context()[*place].kind == field.kind);
@@ -342,9 +344,9 @@ impl Definition {
                     // If the old value is invalid in the new version, fail instead of silently using the default.
                     return field.check(&values[place]).map(|()| values[place].clone()).map_err(misfit);
                 }
-                return value_of(field).ok_or_else(|| misfit(FieldFault::Missing));
+                return value_of(field).ok_or_else(|| misfit(FieldErrorKind::Missing));
             };
-            let value = value.optional_value(&scope).map_err(|error| Reason::no_value(value, error))?;
+            let value = value.optional_value(&scope).map_err(|error| Reason::eval_failed(value, error))?;
             meter.charge(value.check_cost());
             field.check(&value).map_err(misfit)?;
             Ok(value)
@@ -353,22 +355,22 @@ impl Definition {
             self.context().iter().enumerate().map(value).collect::<Result<Box<[Data]>, Reason>>()?;
         meter.charge(fields::size_cost(&context));
         if let Some(misfit) = check_size(self.context(), &context) {
-            return Err(Reason::Value { of: ValueOf::Migration, misfit });
+            return Err(Reason::InvalidField { of: FieldSource::Migration, misfit });
         }
         // A migration does not restart a running timer, but the new version decides how long it lasts.
         let was_running = old.is_final(state) || old.timeout(state).is_some();
         let continues = was_running && old.is_final(state) == self.is_final(to);
         let timer_ms = if continues { timer_ms } else { now_ms };
-        let subject = Subject { id, context: &context, now_ms: timer_ms, ..Subject::at(to, 0, meter) };
+        let eval = EvalContext { id, context: &context, now_ms: timer_ms, ..EvalContext::at(to, 0, meter) };
         let deadline_ms = match (old.timeout(state), self.timeout(to)) {
-            _ if !continues => deadline_or_now(self, &subject),
+            _ if !continues => deadline_or_now(self, &eval),
             // The context may have changed since the timer started, so evaluating the same expression again could move the deadline.
-            (Some((TimeLimit::Computed(before), _)), Some((TimeLimit::Computed(after), _)))
+            (Some((TimeoutDuration::Computed(before), _)), Some((TimeoutDuration::Computed(after), _)))
                 if before.text == after.text && assign.is_empty() =>
             {
                 deadline_ms
             }
-            _ => deadline(self, &subject).map_or(deadline_ms, |at_ms| at_ms.map(|at_ms| at_ms.max(now_ms))),
+            _ => deadline(self, &eval).map_or(deadline_ms, |at_ms| at_ms.map(|at_ms| at_ms.max(now_ms))),
         };
         Ok(MigratingInstance { state: to, context, timer_ms, deadline_ms })
     }

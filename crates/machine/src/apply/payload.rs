@@ -6,20 +6,20 @@ use std::rc::Rc;
 
 use crate::data::Data;
 use crate::definition::Definition;
-use crate::fields::{Misfit, Object, parse_object, read_values};
+use crate::fields::{FieldError, Object, parse_object, read_values};
 use crate::meter::Meter;
-use crate::reason::{Reason, ValueOf};
+use crate::reason::{FieldSource, Reason};
 
 /// The data of one proposal to one machine.
 #[derive(Debug)]
 pub struct Payload<'a> {
     text: Option<&'a str>,
-    object: OnceCell<Result<Object, Misfit>>,
+    object: OnceCell<Result<Object, FieldError>>,
     /// The validated values, by version and event.
     values: RefCell<BTreeMap<(u64, u16), Values>>,
 }
 
-type Values = Result<Rc<[Data]>, Misfit>;
+type Values = Result<Rc<[Data]>, FieldError>;
 
 impl<'a> Payload<'a> {
     /// Wraps the text of a JSON object; `None` stands for `{}`. The text is parsed only if an event declares a payload.
@@ -37,10 +37,10 @@ impl<'a> Payload<'a> {
         let Some(fields) = definition.payload(event) else { return Ok(None) };
         let validate = || {
             let object = self.object.get_or_init(|| parse_object(self.text, meter));
-            read_values(fields, object.as_ref().map_err(Misfit::clone)?, meter).map(Rc::from)
+            read_values(fields, object.as_ref().map_err(FieldError::clone)?, meter).map(Rc::from)
         };
         let values =
             self.values.borrow_mut().entry((definition.version(), event)).or_insert_with(validate).clone();
-        values.map(Some).map_err(|misfit| Reason::Value { of: ValueOf::Payload, misfit })
+        values.map(Some).map_err(|misfit| Reason::InvalidField { of: FieldSource::Payload, misfit })
     }
 }

@@ -3,12 +3,12 @@
 use quorate_replica::state_machine::Context;
 
 use crate::command::ProposeCommand;
-use crate::instance::{Extra, Stamp};
+use crate::instance::{RecordMeta, RequestDetails};
 use crate::meter::Meter;
 use crate::reason::Reason;
 use crate::registry::{Registry, reject};
 use crate::reply::Reply;
-use crate::signed::{SignatureError, Signed, SignedProposal, Statement};
+use crate::signed::{SignatureError, SignedProposal, SignedRecord, Statement};
 
 impl Registry {
     /// Applies a signed proposal. A proposal with an invalid signature is not recorded in the history: otherwise anyone could fill the history.
@@ -26,12 +26,17 @@ impl Registry {
             Ok(public_key) => public_key,
             Err(error) => return reject(context, Reason::Signature(error), None),
         };
-        let signed = Some(Signed { proposal: signed, public_key });
+        let signed = Some(SignedRecord { proposal: signed, public_key });
         let Statement { by, mut proposal, .. } = statement;
         proposal.roles = Some(self.principals.roles(&by, &proposal.machine));
         let context = &context.clone().with_actor(Some(by));
-        let stamp = |_| Stamp::with(context, Extra { signed: signed.map(Box::new), ..Extra::default() });
-        self.propose(context, proposal, stamp, meter)
+        let meta = |_| {
+            RecordMeta::with(
+                context,
+                RequestDetails { signed: signed.map(Box::new), ..RequestDetails::default() },
+            )
+        };
+        self.propose(context, proposal, meta, meter)
     }
 
     fn examine(

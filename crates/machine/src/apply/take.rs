@@ -8,11 +8,13 @@ use quorate_replica::state_machine::Context;
 
 use crate::command::{TakeCommand, Trigger};
 use crate::condition::Condition;
-use crate::definition::{Reaction, StateId};
-use crate::feed::Kind;
+use crate::definition::{Handler, StateId};
+use crate::feed::EventKind;
 use crate::fields;
-use crate::fire::{Decision, MAX_SUGGESTIONS_FROM, Others, Subject, fire, never, unknown_state};
-use crate::instance::{Stamp, Step};
+use crate::fire::{
+    Decision, EvalContext, MAX_SUGGESTIONS_FROM, Occupancy, check_static, fire, unknown_state,
+};
+use crate::instance::{RecordMeta, StateChange};
 use crate::machine::Machine;
 use crate::meter::{LOOKUP_COST, Meter, VERSION_COST};
 use crate::payload::Payload;
@@ -22,13 +24,13 @@ use crate::reply::{Reply, TakenReply};
 use crate::suggest::did_you_mean;
 
 /// The maximum number of instances that one `Take` command examines. It bounds the time that other commands wait.
-const MAX_LOOKS: usize = 1_000;
+const MAX_TAKE_SCAN: usize = 1_000;
 
 /// The largest context in the reply to a `Take` command, in bytes.
 const MAX_CONTEXT_BYTES: usize = 4 << 10;
 
 /// The instance that a `Take` command selects: its id, the index of the command's event in the definition, and the resulting transition.
-type Candidate = (Arc<str>, Option<u16>, Step);
+type Candidate = (Arc<str>, Option<u16>, StateChange);
 
 /// The parsed parts of a `Take` command, shared by all instances that are tried.
 struct Search<'a> {
@@ -51,7 +53,7 @@ impl Registry {
         let name = machine.latest().shared_name();
         // Handle expired timeouts first, because they move instances into and out of the requested state. They have a budget of their own, so that
         // the timeouts of other machines cannot make this command fail.
-        self.time_out_due(context);
+        self.fire_due_timeouts(context);
         let (id, event, step) = match self.candidate(search, actor, now_ms, meter) {
             Ok(Some(found)) => found,
             Ok(None) => {
@@ -59,7 +61,8 @@ impl Registry {
             }
             Err(reason) => return reject(context, reason, None),
         };
-        let committed = self.go(context, &name, &id, (event, step), Stamp::new(context, take.data), meter);
+        let committed =
+            self.transition(context, &name, &id, (event, step), RecordMeta::new(context, take.data), meter);
         let machine = &self.machines[&name];
         let instance = machine.instances.get(&*id).expect("it has just moved");
         let values = fields::to_json(machine.definition_of(instance).context(), &instance.context);
@@ -90,37 +93,39 @@ impl Registry {
     ) -> Result<Option<Candidate>, Reason> {
         let Search { take, mut condition, payload } = search;
         let Some(machine) = self.machines.get(take.machine.as_str()) else { return Ok(None) };
-        let states = machine.places(&take.state);
+        let states = machine.occupied(&take.state);
         let (name, trigger) = (machine.latest().shared_name(), Trigger::Event(take.event.clone()));
         let mut after = None;
-        let others = Others { machine, agenda: &self.agenda };
-        for _ in 0..MAX_LOOKS {
-            let Some((since_ms, id)) = self.agenda.oldest(&name, &states, after.as_ref()) else { break };
+        let occupancy = Occupancy { machine, indexes: &self.indexes };
+        for _ in 0..MAX_TAKE_SCAN {
+            let Some((since_ms, id)) = self.indexes.oldest(&name, &states, after.as_ref()) else { break };
             if meter.is_exhausted() {
                 return Err(Reason::OverBudget);
             }
             meter.charge(LOOKUP_COST + states.len());
             meter.start_instance();
             after = Some((*since_ms, Arc::clone(id)));
-            let instance = machine.instances.get(id).expect("the agenda has only instances");
+            let instance = machine.instances.get(id).expect("the indexes has only instances");
             let definition = machine.definition_of(instance);
-            let is_over = instance.deadline_ms.is_some_and(|deadline_ms| deadline_ms <= now_ms);
+            let is_expired = instance.deadline_ms.is_some_and(|deadline_ms| deadline_ms <= now_ms);
             // An older version may lack the event. Skip its instances here, because `fire` would search for a similar name.
             let has_event = definition.event(&take.event).is_some();
-            if is_over || !has_event || !condition.holds(definition, id, instance, meter) {
+            if is_expired || !has_event || !condition.holds(definition, id, instance, meter) {
                 continue;
             }
-            let subject = Subject {
+            let eval = EvalContext {
                 id,
                 context: &instance.context,
                 actor,
                 roles: take.roles.as_deref(),
                 now_ms,
-                others: Some(others),
-                ..Subject::at(instance.state, instance.revision, meter)
+                occupancy: Some(occupancy),
+                ..EvalContext::at(instance.state, instance.revision, meter)
             };
             let expect = Expect::default();
-            if let Decision::Go { event, step } = fire(definition, &subject, &trigger, &payload, &expect) {
+            if let Decision::Transition { event, change: step } =
+                fire(definition, &eval, &trigger, &payload, &expect)
+            {
                 return Ok(Some((Arc::clone(id), event, step)));
             }
         }
@@ -148,7 +153,7 @@ impl Registry {
         if !definition.is_final(instance.state) && !force {
             return reject(context, Reason::NotFinal { state: at.state.clone() }, Some(at));
         }
-        self.end_instance(&definition.shared_name(), &id, Stamp::new(context, None), meter);
+        self.delete_with_event(&definition.shared_name(), &id, RecordMeta::new(context, None), meter);
         let (index, term) = (context.entry.index.0, context.entry.term.0);
         Reply::Deleted(Deleted { machine, id, state: at.state, revision: at.revision, index, term })
     }
@@ -162,9 +167,9 @@ impl Registry {
         }
         let definitions = machine.versions.values();
         self.definitions_bytes -= definitions.map(|one| one.canonical_json().len() as u64).sum::<u64>();
-        self.feed.tell_machine(machine.latest(), Kind::Deleted, Stamp::new(context, None));
+        self.feed.emit_machine_event(machine.latest(), EventKind::Deleted, RecordMeta::new(context, None));
         self.machines.remove(name);
-        self.agenda.forget(name);
+        self.indexes.remove_machine(name);
         Reply::Dropped { index: context.entry.index.0, term: context.entry.term.0 }
     }
 }
@@ -179,30 +184,32 @@ impl<'a> Search<'a> {
     ) -> Result<Search<'a>, Reason> {
         meter.charge(VERSION_COST * machine.versions.len());
         let condition = Condition::new(take.condition.as_deref(), machine, now_ms, meter)
-            .map_err(|what| Reason::Condition { what })?;
+            .map_err(|what| Reason::InvalidCondition { what })?;
         let payload = Payload::new(take.data.as_deref());
-        refusal(machine, take, &payload, meter).map_or(Ok(Search { take, condition, payload }), Err)
+        rejection(machine, take, &payload, meter).map_or(Ok(Search { take, condition, payload }), Err)
     }
 }
 
 /// Checks whether a `Take` command would fail for every instance, for example because its event is unknown. If so, returns the reason.
-fn refusal(machine: &Machine, take: &TakeCommand, payload: &Payload<'_>, meter: &Meter) -> Option<Reason> {
+fn rejection(machine: &Machine, take: &TakeCommand, payload: &Payload<'_>, meter: &Meter) -> Option<Reason> {
     let (latest, TakeCommand { state, event, .. }) = (machine.latest(), take);
-    let places = machine.places(state);
+    let occupied = machine.occupied(state);
     let Some(place) = latest.state(state) else {
-        return places.is_empty().then(|| unknown_state(latest, state));
+        return occupied.is_empty().then(|| unknown_state(latest, state));
     };
     let Some(number) = latest.event(event) else {
         let close = did_you_mean(event, latest.events().take(MAX_SUGGESTIONS_FROM)).map(str::to_owned);
         return Some(Reason::UnknownEvent { event: event.clone(), close });
     };
     // The check below uses only the newest definition. Skip it if the state has instances of older versions, which may accept the event.
-    if places.iter().any(|(version, _)| *version != latest.version()) {
+    if occupied.iter().any(|(version, _)| *version != latest.version()) {
         return None;
     }
-    match latest.reaction(place, number) {
-        Some(Reaction::Go(all)) => never(latest, number, all, payload, take.roles.as_deref(), meter),
-        Some(Reaction::Ignore) | None => {
+    match latest.handler(place, number) {
+        Some(Handler::Transitions(all)) => {
+            check_static(latest, number, all, payload, take.roles.as_deref(), meter)
+        }
+        Some(Handler::Ignore) | None => {
             Some(Reason::NotHandled { state: state.clone(), event: event.clone() })
         }
     }
@@ -210,7 +217,7 @@ fn refusal(machine: &Machine, take: &TakeCommand, payload: &Payload<'_>, meter: 
 
 impl Machine {
     /// Looks up the state name `state` in each version of the machine. Returns the (version, state id) pairs that have instances.
-    pub(crate) fn places(&self, state: &str) -> Vec<(u64, StateId)> {
+    pub(crate) fn occupied(&self, state: &str) -> Vec<(u64, StateId)> {
         let place = |(version, counts): (&u64, &Vec<u64>)| {
             let state = self.versions.get(version)?.state(state)?;
             (counts[usize::from(state.0)] > 0).then_some((*version, state))
@@ -219,14 +226,14 @@ impl Machine {
     }
 
     /// The (version, state) pairs of one version that have instances.
-    pub(crate) fn places_of(&self, version: u64) -> Vec<(u64, StateId)> {
+    pub(crate) fn occupied_in_version(&self, version: u64) -> Vec<(u64, StateId)> {
         let counts = &self.counts[&version];
         let used = self.versions[&version].states().filter(|state| counts[usize::from(state.0)] > 0);
         used.map(|state| (version, state)).collect()
     }
 
     /// All (version, state) pairs that have instances.
-    pub(crate) fn all_places(&self) -> Vec<(u64, StateId)> {
-        self.versions.keys().flat_map(|version| self.places_of(*version)).collect()
+    pub(crate) fn all_occupied(&self) -> Vec<(u64, StateId)> {
+        self.versions.keys().flat_map(|version| self.occupied_in_version(*version)).collect()
     }
 }

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use quorate_replica::state_machine::Context;
 
 use crate::command::{Command, ProposeCommand};
-use crate::instance::{Instance, Stamp};
+use crate::instance::{Instance, RecordMeta};
 use crate::meter::{Meter, RECORDS_PER_UNIT};
 use crate::reason::Reason;
 use crate::registry::{Registry, reject};
@@ -16,18 +16,18 @@ impl Registry {
     pub(crate) fn transact(&mut self, context: &Context, steps: Vec<Command>, meter: &Meter) -> Reply {
         let (index, term) = (context.entry.index.0, context.entry.term.0);
         let (mut before, mut replies) = (Vec::new(), Vec::new());
-        let told = self.feed_end();
+        let feed_end = self.feed_end();
         for (place, step) in steps.into_iter().enumerate() {
             let reply = match step {
                 _ if meter.is_exhausted() => reject(context, Reason::OverBudget, None),
                 Command::Create { machine, id, context: given } => {
-                    before.push(self.image(&machine, &id, meter));
+                    before.push(self.undo_record(&machine, &id, meter));
                     self.create(context, machine, id, given.as_deref(), meter)
                 }
                 Command::Propose(proposal) => {
                     let ProposeCommand { machine, id, .. } = &proposal;
-                    before.push(self.image(machine, id, meter));
-                    self.propose(context, proposal, |data| Stamp::new(context, data), meter)
+                    before.push(self.undo_record(machine, id, meter));
+                    self.propose(context, proposal, |data| RecordMeta::new(context, data), meter)
                 }
                 // `Command::check` ensures that a transaction contains only creations and proposals.
                 Command::Define { .. }
@@ -42,8 +42,8 @@ impl Registry {
                 | Command::AccessBy { .. } => reject(context, Reason::Malformed, None),
             };
             if matches!(reply, Reply::Rejected(_)) {
-                before.into_iter().rev().for_each(|image| self.put_back(image));
-                self.feed.take_back(told);
+                before.into_iter().rev().for_each(|undo_record| self.undo(undo_record));
+                self.feed.truncate(feed_end);
                 let failed = Some(place as u64);
                 return Reply::Transacted(Transacted { replies: vec![reply], failed, index, term });
             }
@@ -53,16 +53,17 @@ impl Registry {
     }
 
     /// Saves the current value of an instance for a rollback.
-    fn image(&self, machine: &str, id: &str, meter: &Meter) -> Image {
+    fn undo_record(&self, machine: &str, id: &str, meter: &Meter) -> UndoRecord {
         let instance = self.machines.get(machine).and_then(|machine| machine.instances.get(id)).cloned();
         // The image shares the instance, so the step copies it with its history.
-        let records = instance.as_ref().map_or(0, |instance| instance.moves.len() + instance.refusals.len());
+        let records =
+            instance.as_ref().map_or(0, |instance| instance.transitions.len() + instance.rejections.len());
         meter.charge(records / RECORDS_PER_UNIT);
-        Image { machine: machine.to_owned(), id: id.to_owned(), instance }
+        UndoRecord { machine: machine.to_owned(), id: id.to_owned(), instance }
     }
 
-    fn put_back(&mut self, image: Image) {
-        let Image { machine, id, instance } = image;
+    fn undo(&mut self, undo_record: UndoRecord) {
+        let UndoRecord { machine, id, instance } = undo_record;
         let Some(found) = self.machines.get(machine.as_str()) else { return };
         let name = found.latest().shared_name();
         if found.instances.get(id.as_str()).is_some() {
@@ -75,7 +76,7 @@ impl Registry {
 }
 
 /// The value of an instance before a step, for a rollback. `instance` is `None` if the instance did not exist.
-struct Image {
+struct UndoRecord {
     machine: String,
     id: String,
     instance: Option<Arc<Instance>>,

@@ -5,11 +5,11 @@ use quorate_api::outcome::RejectionCode;
 use quorate_replica::state_machine::DecodeError;
 
 use crate::check_error::CheckError;
-use crate::expression::{Expression, ExpressionFault, NoValue};
-use crate::fields::{FieldFault, Misfit};
+use crate::expression::{EvalError, EvalErrorKind, Expression};
+use crate::fields::{FieldError, FieldErrorKind};
 use crate::signed::SignatureError;
 use crate::wire::{Fields, Writer, fail};
-use crate::wording::shown;
+use crate::wording::quoted;
 
 /// The reason for a rejection.
 ///
@@ -37,7 +37,7 @@ pub enum Reason {
         id: String,
     },
     /// The registry has reached its limit of instances.
-    Full {
+    InstanceLimit {
         /// The number of instances.
         instances: u64,
         /// The maximum number of instances.
@@ -58,7 +58,7 @@ pub enum Reason {
         event: String,
     },
     /// No event leads from the current state to the target state.
-    NoWay {
+    NoPath {
         /// The current state of the instance.
         state: String,
         /// The requested target state.
@@ -94,14 +94,14 @@ pub enum Reason {
     /// A signed proposal failed verification.
     Signature(SignatureError),
     /// A value violates the declaration of its field.
-    Value {
+    InvalidField {
         /// Where the invalid value occurred: in a context or in a payload.
-        of: ValueOf,
+        of: FieldSource,
         /// The name of the field, and the reason why its value is invalid.
-        misfit: Misfit,
+        misfit: FieldError,
     },
     /// The caller has none of the roles of the transition.
-    Role {
+    MissingRole {
         /// The name of the proposed event.
         event: String,
         /// The roles that may make the transition, separated by commas.
@@ -121,15 +121,15 @@ pub enum Reason {
         /// The byte offset of the failed operation in the expression.
         at: u64,
         /// The reason why the evaluation failed.
-        error: ExpressionFault,
+        error: EvalErrorKind,
     },
     /// The `where` expression of a `Take` command is invalid.
-    Condition {
+    InvalidCondition {
         /// The error message.
         what: String,
     },
     /// The state has as many instances as its limit allows.
-    Crowded {
+    StateLimit {
         /// The state that already has its maximum number of instances.
         state: String,
         /// The maximum number of instances in the state.
@@ -143,7 +143,7 @@ pub enum Reason {
         state: String,
     },
     /// The instances and definitions have reached the memory limit.
-    Heavy {
+    MemoryLimit {
         /// The estimated memory of all instances and definitions, in bytes.
         bytes: u64,
         /// The memory limit, in bytes.
@@ -162,7 +162,7 @@ pub enum Reason {
 
 /// Where an invalid field value occurred. The log stores variants by number, so add new variants at the end.
 #[derive(Copy, Clone, PartialEq, Eq, Debug)]
-pub enum ValueOf {
+pub enum FieldSource {
     /// The context of a new instance.
     Context,
     /// The payload of an event.
@@ -173,8 +173,9 @@ pub enum ValueOf {
     Migration,
 }
 
-impl ValueOf {
-    const ALL: [ValueOf; 4] = [ValueOf::Context, ValueOf::Payload, ValueOf::Assignment, ValueOf::Migration];
+impl FieldSource {
+    const ALL: [FieldSource; 4] =
+        [FieldSource::Context, FieldSource::Payload, FieldSource::Assignment, FieldSource::Migration];
 }
 
 impl Reason {
@@ -187,7 +188,7 @@ impl Reason {
     }
 
     /// The rejection for an expression whose evaluation failed.
-    pub(crate) fn no_value(expression: &Expression, NoValue { at, error }: NoValue) -> Reason {
+    pub(crate) fn eval_failed(expression: &Expression, EvalError { at, error }: EvalError) -> Reason {
         Reason::Expression { text: expression.text.to_string(), at: at as u64, error }
     }
 
@@ -197,24 +198,24 @@ impl Reason {
             Reason::MachineNotFound { .. } => RejectionCode::MachineNotFound,
             Reason::InstanceNotFound { .. } => RejectionCode::InstanceNotFound,
             Reason::AlreadyExists { .. } => RejectionCode::AlreadyExists,
-            Reason::Full { .. } | Reason::Heavy { .. } | Reason::Crowded { .. } => {
+            Reason::InstanceLimit { .. } | Reason::MemoryLimit { .. } | Reason::StateLimit { .. } => {
                 RejectionCode::LimitReached
             }
             Reason::UnknownEvent { .. } => RejectionCode::UnknownEvent,
-            Reason::NotHandled { .. } | Reason::NoWay { .. } | Reason::UnknownState { .. } => {
+            Reason::NotHandled { .. } | Reason::NoPath { .. } | Reason::UnknownState { .. } => {
                 RejectionCode::NoTransition
             }
             Reason::Final { .. } => RejectionCode::Final,
             Reason::Conflict { .. } => RejectionCode::Conflict,
             Reason::Malformed => RejectionCode::PayloadInvalid,
             Reason::TooLarge => RejectionCode::TooLarge,
-            Reason::Signature(_) | Reason::Role { .. } => RejectionCode::Forbidden,
-            Reason::Value { of: ValueOf::Assignment | ValueOf::Migration, .. } => {
+            Reason::Signature(_) | Reason::MissingRole { .. } => RejectionCode::Forbidden,
+            Reason::InvalidField { of: FieldSource::Assignment | FieldSource::Migration, .. } => {
                 RejectionCode::InvariantViolated
             }
-            Reason::Value { .. } | Reason::Condition { .. } => RejectionCode::PayloadInvalid,
+            Reason::InvalidField { .. } | Reason::InvalidCondition { .. } => RejectionCode::PayloadInvalid,
             Reason::NotFinal { .. } | Reason::InUse { .. } => RejectionCode::Conflict,
-            Reason::Expression { error: ExpressionFault::Cost, .. } | Reason::OverBudget => {
+            Reason::Expression { error: EvalErrorKind::Cost, .. } | Reason::OverBudget => {
                 RejectionCode::CostExceeded
             }
             Reason::GuardFalse { .. } | Reason::Expression { .. } => RejectionCode::GuardFailed,
@@ -226,22 +227,22 @@ impl Reason {
     pub fn detail(&self) -> String {
         match self {
             Reason::MachineNotFound { machine, close } => {
-                format!("no machine is called {}{}", shown(machine), hint(close.as_deref()))
+                format!("no machine is called {}{}", quoted(machine), hint(close.as_deref()))
             }
             Reason::InstanceNotFound { machine, id } => {
-                format!("machine {machine:?} has no instance {}", shown(id))
+                format!("machine {machine:?} has no instance {}", quoted(id))
             }
-            Reason::AlreadyExists { id } => format!("instance {} exists already", shown(id)),
-            Reason::Full { instances, max_instances } => {
+            Reason::AlreadyExists { id } => format!("instance {} exists already", quoted(id)),
+            Reason::InstanceLimit { instances, max_instances } => {
                 format!("the cluster has {}, the limit is {max_instances}", counted(*instances))
             }
             Reason::UnknownEvent { event, close } => {
-                format!("no state handles event {}{}", shown(event), hint(close.as_deref()))
+                format!("no state handles event {}{}", quoted(event), hint(close.as_deref()))
             }
             Reason::NotHandled { state, event } => format!("state {state:?} does not handle event {event:?}"),
-            Reason::NoWay { state, to } => format!("no event leads from state {state:?} to {to:?}"),
+            Reason::NoPath { state, to } => format!("no event leads from state {state:?} to {to:?}"),
             Reason::UnknownState { to, close } => {
-                format!("the machine has no state {}{}", shown(to), hint(close.as_deref()))
+                format!("the machine has no state {}{}", quoted(to), hint(close.as_deref()))
             }
             Reason::Final { state } => format!("state {state:?} is final: no event leads out of it"),
             Reason::Conflict { expected_state, expected_revision, state, revision } => {
@@ -250,32 +251,34 @@ impl Reason {
             Reason::Malformed => "the command is invalid: it was not checked before it was proposed".into(),
             Reason::TooLarge => "the command is too large: it was not checked before it was proposed".into(),
             Reason::Signature(error) => error.to_string(),
-            Reason::Value { of, misfit } => match of {
-                ValueOf::Context => format!("the field {} of the context {misfit}", shown(&misfit.field)),
-                ValueOf::Payload => format!("the field {} of the data {misfit}", shown(&misfit.field)),
-                ValueOf::Assignment => {
+            Reason::InvalidField { of, misfit } => match of {
+                FieldSource::Context => {
+                    format!("the field {} of the context {misfit}", quoted(&misfit.field))
+                }
+                FieldSource::Payload => format!("the field {} of the data {misfit}", quoted(&misfit.field)),
+                FieldSource::Assignment => {
                     format!("after the transition ctx.{} would be invalid: it {misfit}", misfit.field)
                 }
-                ValueOf::Migration => {
+                FieldSource::Migration => {
                     format!("after the migration ctx.{} would be invalid: it {misfit}", misfit.field)
                 }
             },
-            Reason::Heavy { bytes, max_bytes } => {
+            Reason::MemoryLimit { bytes, max_bytes } => {
                 format!("instances and definitions take {bytes} bytes, the limit is {max_bytes}")
             }
             Reason::InUse { instances } => format!("the machine has {}", counted(*instances)),
-            Reason::Condition { what } => format!("where: {what}"),
-            Reason::Crowded { state, max, group } => {
+            Reason::InvalidCondition { what } => format!("where: {what}"),
+            Reason::StateLimit { state, max, group } => {
                 let group = if group == "null" { String::new() } else { format!(" for {group}") };
                 format!("state {state:?} has its limit of {}{group}", counted(*max))
             }
             Reason::NotFinal { state } => {
                 format!("state {state:?} is not final, so the instance is still in use")
             }
-            Reason::Role { event, roles } => format!("event {event:?} needs one of the roles {roles}"),
+            Reason::MissingRole { event, roles } => format!("event {event:?} needs one of the roles {roles}"),
             Reason::GuardFalse { event, guard } => format!("the guard of event {event:?} is false: {guard}"),
             Reason::Expression { text, at, error } => {
-                format!("{error}, at character {} of {}", at + 1, shown(text))
+                format!("{error}, at character {} of {}", at + 1, quoted(text))
             }
             Reason::OverBudget => {
                 "the command takes too much work: it tries too many events, instances or versions".to_owned()
@@ -291,12 +294,12 @@ impl Reason {
             Reason::MachineNotFound { machine, close } => put(writer, 0, [Some(machine), close.as_ref()]),
             Reason::InstanceNotFound { machine, id } => put(writer, 1, [Some(machine), Some(id)]),
             Reason::AlreadyExists { id } => put(writer, 2, [Some(id), None]),
-            Reason::Full { instances, max_instances } => {
+            Reason::InstanceLimit { instances, max_instances } => {
                 put(writer, 3, [None, None]).number(11, *instances).number(12, *max_instances)
             }
             Reason::UnknownEvent { event, close } => put(writer, 4, [Some(event), close.as_ref()]),
             Reason::NotHandled { state, event } => put(writer, 5, [Some(state), Some(event)]),
-            Reason::NoWay { state, to } => put(writer, 6, [Some(state), Some(to)]),
+            Reason::NoPath { state, to } => put(writer, 6, [Some(state), Some(to)]),
             Reason::UnknownState { to, close } => put(writer, 7, [Some(to), close.as_ref()]),
             Reason::Final { state } => put(writer, 8, [Some(state), None]),
             Reason::Conflict { expected_state, expected_revision, state, revision } => {
@@ -310,21 +313,21 @@ impl Reason {
             Reason::TooLarge => put(writer, 11, [None, None]),
             Reason::Other(_) => put(writer, 12, [None, None]),
             Reason::Signature(error) => put(writer, 13, [None, None]).number(11, *error as u64),
-            Reason::Value { of, misfit: Misfit { field, error, wanted } } => {
-                let writer = put(writer, 14, [Some(field), wanted.as_ref()]);
+            Reason::InvalidField { of, misfit: FieldError { field, error, expected } } => {
+                let writer = put(writer, 14, [Some(field), expected.as_ref()]);
                 writer.number(11, *of as u64).number(12, *error as u64)
             }
-            Reason::Heavy { bytes, max_bytes } => {
+            Reason::MemoryLimit { bytes, max_bytes } => {
                 put(writer, 21, [None, None]).number(11, *bytes).number(12, *max_bytes)
             }
             Reason::InUse { instances } => put(writer, 22, [None, None]).number(11, *instances),
             Reason::OverBudget => put(writer, 23, [None, None]),
-            Reason::Condition { what } => put(writer, 18, [Some(what), None]),
+            Reason::InvalidCondition { what } => put(writer, 18, [Some(what), None]),
             Reason::NotFinal { state } => put(writer, 19, [Some(state), None]),
-            Reason::Crowded { state, max, group } => {
+            Reason::StateLimit { state, max, group } => {
                 put(writer, 20, [Some(state), Some(group)]).number(11, *max)
             }
-            Reason::Role { event, roles } => put(writer, 15, [Some(event), Some(roles)]),
+            Reason::MissingRole { event, roles } => put(writer, 15, [Some(event), Some(roles)]),
             Reason::GuardFalse { event, guard } => put(writer, 16, [Some(event), Some(guard)]),
             Reason::Expression { text, at, error } => {
                 put(writer, 17, [Some(text), None]).number(11, *at).number(12, *error as u64)
@@ -343,10 +346,10 @@ impl Reason {
             0 => Reason::MachineNotFound { machine: fields.string(9)?, close: fields.optional_string(10)? },
             1 => Reason::InstanceNotFound { machine: fields.string(9)?, id: fields.string(10)? },
             2 => Reason::AlreadyExists { id: fields.string(9)? },
-            3 => Reason::Full { instances: fields.number(11)?, max_instances: fields.number(12)? },
+            3 => Reason::InstanceLimit { instances: fields.number(11)?, max_instances: fields.number(12)? },
             4 => Reason::UnknownEvent { event: fields.string(9)?, close: fields.optional_string(10)? },
             5 => Reason::NotHandled { state: fields.string(9)?, event: fields.string(10)? },
-            6 => Reason::NoWay { state: fields.string(9)?, to: fields.string(10)? },
+            6 => Reason::NoPath { state: fields.string(9)?, to: fields.string(10)? },
             7 => Reason::UnknownState { to: fields.string(9)?, close: fields.optional_string(10)? },
             8 => Reason::Final { state: fields.string(9)? },
             9 => Reason::Conflict {
@@ -359,29 +362,29 @@ impl Reason {
             11 => Reason::TooLarge,
             12 => Reason::Other(code),
             13 => Reason::Signature(SignatureError::from_number(fields.number(11)?)?),
-            14 => Reason::Value {
-                of: numbered(&ValueOf::ALL, fields.number(11)?)?,
-                misfit: Misfit {
+            14 => Reason::InvalidField {
+                of: numbered(&FieldSource::ALL, fields.number(11)?)?,
+                misfit: FieldError {
                     field: fields.string(9)?,
-                    error: numbered(&FieldFault::ALL, fields.number(12)?)?,
-                    wanted: fields.optional_string(10)?,
+                    error: numbered(&FieldErrorKind::ALL, fields.number(12)?)?,
+                    expected: fields.optional_string(10)?,
                 },
             },
-            15 => Reason::Role { event: fields.string(9)?, roles: fields.string(10)? },
+            15 => Reason::MissingRole { event: fields.string(9)?, roles: fields.string(10)? },
             16 => Reason::GuardFalse { event: fields.string(9)?, guard: fields.string(10)? },
             17 => Reason::Expression {
                 text: fields.string(9)?,
                 at: fields.number(11)?,
-                error: numbered(&ExpressionFault::ALL, fields.number(12)?)?,
+                error: numbered(&EvalErrorKind::ALL, fields.number(12)?)?,
             },
-            18 => Reason::Condition { what: fields.string(9)? },
+            18 => Reason::InvalidCondition { what: fields.string(9)? },
             19 => Reason::NotFinal { state: fields.string(9)? },
-            20 => Reason::Crowded {
+            20 => Reason::StateLimit {
                 state: fields.string(9)?,
                 max: fields.number(11)?,
                 group: fields.string(10)?,
             },
-            21 => Reason::Heavy { bytes: fields.number(11)?, max_bytes: fields.number(12)? },
+            21 => Reason::MemoryLimit { bytes: fields.number(11)?, max_bytes: fields.number(12)? },
             22 => Reason::InUse { instances: fields.number(11)? },
             23 => Reason::OverBudget,
             other => return Err(fail(format!("reason {other} of a rejection is not known to this version"))),
@@ -428,10 +431,10 @@ fn conflict(
 ) -> String {
     match (expected_state, expected_revision) {
         (None, None) => "the instance is not in the expected state".into(),
-        (Some(expected), None) => format!("expected state {}, found {state:?}", shown(expected)),
+        (Some(expected), None) => format!("expected state {}, found {state:?}", quoted(expected)),
         (None, Some(expected)) => format!("expected revision {expected}, found {revision}"),
         (Some(expected_state), Some(expected)) => {
-            let expected_state = shown(expected_state);
+            let expected_state = quoted(expected_state);
             format!(
                 "expected state {expected_state} at revision {expected}, found {state:?} at revision {revision}"
             )

@@ -46,7 +46,7 @@ pub struct Statement {
 
 /// A signed proposal in a history, with the key that its principal had at that time.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub(crate) struct Signed {
+pub(crate) struct SignedRecord {
     pub(crate) proposal: SignedProposal,
     pub(crate) public_key: [u8; 32],
 }
@@ -155,13 +155,13 @@ impl Statement {
     }
 }
 
-impl Signed {
+impl SignedRecord {
     pub(crate) fn bytes(&self) -> usize {
         self.proposal.text.len() + self.proposal.signature.len() + self.public_key.len()
     }
 
     pub(crate) fn into_proof(self) -> Proof {
-        let Signed { proposal: SignedProposal { text, signature }, public_key } = self;
+        let SignedRecord { proposal: SignedProposal { text, signature }, public_key } = self;
         Proof { text, signature: to_hex(&signature), public_key: to_hex(&public_key) }
     }
 }

@@ -9,7 +9,7 @@ use quorate_api::history::{HistoryKind, HistoryRecord};
 use quorate_replica::state_machine::{Context, DecodeError};
 
 use crate::definition::Definition;
-use crate::instance::{Cause, Instance, Move, Stamp, put_stamp, record, take_stamp};
+use crate::instance::{Cause, Instance, RecordMeta, TransitionRecord, put_stamp, record, take_stamp};
 use crate::wire::{fail, put_bytes, put_varint, take_text, take_varint};
 
 /// One change of an instance or a machine, as the feed stores it. A clone is cheap.
@@ -20,17 +20,17 @@ pub struct FeedEvent {
     pub machine: Arc<str>,
     /// The instance; empty if the event is about the machine itself.
     pub id: Arc<str>,
-    kind: Kind,
+    kind: EventKind,
     /// Three names that describe a transition: its event, its source state and its target state.
     names: [Option<Arc<str>>; 3],
     revision: u64,
     version: u64,
-    stamp: Stamp,
+    meta: RecordMeta,
 }
 
 /// The kinds of events. Snapshots store kinds by number, so add new kinds at the end.
 #[derive(Copy, Clone, PartialEq, Eq, Debug)]
-pub(crate) enum Kind {
+pub(crate) enum EventKind {
     Created,
     Committed,
     TimedOut,
@@ -40,14 +40,14 @@ pub(crate) enum Kind {
     Defined,
 }
 
-const KINDS: [Kind; 7] = [
-    Kind::Created,
-    Kind::Committed,
-    Kind::TimedOut,
-    Kind::Forced,
-    Kind::Migrated,
-    Kind::Deleted,
-    Kind::Defined,
+const KINDS: [EventKind; 7] = [
+    EventKind::Created,
+    EventKind::Committed,
+    EventKind::TimedOut,
+    EventKind::Forced,
+    EventKind::Migrated,
+    EventKind::Deleted,
+    EventKind::Defined,
 ];
 
 /// One page of events from the feed.
@@ -69,28 +69,28 @@ pub(crate) struct Feed {
     /// The estimated memory usage of the events in the feed, in bytes.
     bytes: usize,
     /// The position of the newest evicted event. If no event was evicted yet, the start of the feed. `None` until the feed is enabled.
-    pub(crate) gone: Option<Place>,
+    pub(crate) start: Option<Place>,
     /// The time at which the feed began. If a cluster is deleted and created again with the same name, this time tells the two feeds apart.
-    pub(crate) birth_ms: u64,
+    pub(crate) created_ms: u64,
 }
 
 impl Feed {
     /// Starts the feed at the first log entry.
     pub(crate) fn begin(&mut self, context: &Context) {
-        if self.gone.is_none() {
-            self.gone = Some(Place { index: context.entry.index.0, sub: 0 });
-            self.birth_ms = context.timestamp_ms;
+        if self.start.is_none() {
+            self.start = Some(Place { index: context.entry.index.0, sub: 0 });
+            self.created_ms = context.timestamp_ms;
         }
     }
 
     /// The position of the newest event.
     pub(crate) fn end(&self) -> Option<Place> {
-        self.chunks.back().and_then(|chunk| chunk.last()).map(FeedEvent::place).or(self.gone)
+        self.chunks.back().and_then(|chunk| chunk.last()).map(FeedEvent::place).or(self.start)
     }
 
     fn push(&mut self, mut event: FeedEvent) {
         let Some(end) = self.end() else { return };
-        event.sub = if end.index == event.stamp.index { end.sub + 1 } else { 0 };
+        event.sub = if end.index == event.meta.index { end.sub + 1 } else { 0 };
         self.bytes += event.bytes();
         match self.chunks.back_mut().filter(|chunk| chunk.len() < MAX_CHUNK_LEN) {
             Some(chunk) => Arc::make_mut(chunk).push(event),
@@ -103,18 +103,20 @@ impl Feed {
     }
 
     /// Adds an event for the last transition of an instance.
-    pub(crate) fn tell_move(&mut self, definition: &Definition, id: &Arc<str>, instance: &Instance) {
-        let Move { from, to, cause, version, stamp } = instance.last_move();
-        if self.gone.is_none() {
+    pub(crate) fn emit_transition(&mut self, definition: &Definition, id: &Arc<str>, instance: &Instance) {
+        let TransitionRecord { from, to, cause, version, meta } = instance.last_transition();
+        if self.start.is_none() {
             return;
         }
         let state = |state| Some(definition.shared_state(state));
         let (kind, event, from) = match cause {
-            Cause::Creation => (Kind::Created, None, None),
-            Cause::Event(event) => (Kind::Committed, Some(definition.shared_event(*event)), state(*from)),
-            Cause::Timeout => (Kind::TimedOut, None, state(*from)),
-            Cause::Force => (Kind::Forced, None, state(*from)),
-            Cause::Migration => (Kind::Migrated, None, None),
+            Cause::Creation => (EventKind::Created, None, None),
+            Cause::Event(event) => {
+                (EventKind::Committed, Some(definition.shared_event(*event)), state(*from))
+            }
+            Cause::Timeout => (EventKind::TimedOut, None, state(*from)),
+            Cause::Force => (EventKind::Forced, None, state(*from)),
+            Cause::Migration => (EventKind::Migrated, None, None),
         };
         self.push(FeedEvent {
             sub: 0,
@@ -124,42 +126,47 @@ impl Feed {
             names: [event, from, state(*to)],
             revision: instance.revision,
             version: *version,
-            stamp: stamp.clone(),
+            meta: meta.clone(),
         });
     }
 
     /// Adds an event for the deletion of an instance.
-    pub(crate) fn tell_deletion(
+    pub(crate) fn emit_deletion(
         &mut self,
         definition: &Definition,
         id: &Arc<str>,
         instance: &Instance,
-        stamp: Stamp,
+        meta: RecordMeta,
     ) {
         let from = Some(definition.shared_state(instance.state));
-        self.tell(definition, Kind::Deleted, (Arc::clone(id), [None, from, None], instance.revision), stamp);
+        self.emit(
+            definition,
+            EventKind::Deleted,
+            (Arc::clone(id), [None, from, None], instance.revision),
+            meta,
+        );
     }
 
     /// Adds an event for a new definition, or for the deletion of a machine.
-    pub(crate) fn tell_machine(&mut self, definition: &Definition, kind: Kind, stamp: Stamp) {
-        self.tell(definition, kind, ("".into(), [None, None, None], 0), stamp);
+    pub(crate) fn emit_machine_event(&mut self, definition: &Definition, kind: EventKind, meta: RecordMeta) {
+        self.emit(definition, kind, ("".into(), [None, None, None], 0), meta);
     }
 
-    fn tell(
+    fn emit(
         &mut self,
         definition: &Definition,
-        kind: Kind,
+        kind: EventKind,
         (id, names, revision): (Arc<str>, [Option<Arc<str>>; 3], u64),
-        stamp: Stamp,
+        meta: RecordMeta,
     ) {
-        if self.gone.is_some() {
+        if self.start.is_some() {
             let (machine, version) = (definition.shared_name(), definition.version());
-            self.push(FeedEvent { sub: 0, machine, id, kind, names, revision, version, stamp });
+            self.push(FeedEvent { sub: 0, machine, id, kind, names, revision, version, meta });
         }
     }
 
     /// Removes the events after the position `end`, to roll back a failed transaction.
-    pub(crate) fn take_back(&mut self, end: Option<Place>) {
+    pub(crate) fn truncate(&mut self, end: Option<Place>) {
         while self.end() > end {
             let chunk = self.chunks.back_mut().expect("the end is that of the last event");
             let event = Arc::make_mut(chunk).pop().expect("no chunk is empty");
@@ -171,11 +178,11 @@ impl Feed {
     }
 
     /// Evicts the oldest events until the feed uses at most `max_bytes` bytes.
-    pub(crate) fn keep_within(&mut self, max_bytes: usize) {
+    pub(crate) fn evict_to_fit(&mut self, max_bytes: usize) {
         while self.bytes > max_bytes {
             let chunk = self.chunks.front().expect("only events take memory");
             let event = &chunk[self.skipped];
-            (self.bytes, self.gone) = (self.bytes - event.bytes(), Some(event.place()));
+            (self.bytes, self.start) = (self.bytes - event.bytes(), Some(event.place()));
             self.skipped += 1;
             if self.skipped == chunk.len() {
                 self.chunks.pop_front();
@@ -198,11 +205,11 @@ impl Feed {
 
     /// Encodes the feed as snapshot records: first a header, then all events. `None` if the cluster has no feed yet.
     pub(crate) fn encode(&self) -> Option<impl Iterator<Item = Vec<u8>>> {
-        let gone = self.gone?;
+        let start = self.start?;
         let mut first = Vec::new();
-        put_varint(&mut first, gone.index);
-        put_varint(&mut first, u64::from(gone.sub));
-        put_varint(&mut first, self.birth_ms);
+        put_varint(&mut first, start.index);
+        put_varint(&mut first, u64::from(start.sub));
+        put_varint(&mut first, self.created_ms);
         let mut events = self.iter().peekable();
         let parts = std::iter::from_fn(move || {
             events.peek()?;
@@ -220,10 +227,10 @@ impl Feed {
     /// Reads one snapshot record that `encode` has written.
     pub(crate) fn restore(&mut self, mut part: &[u8]) -> Result<(), DecodeError> {
         let rest = &mut part;
-        if self.gone.is_none() {
+        if self.start.is_none() {
             let (index, sub) = (take_varint(rest)?, take_varint(rest)?);
             let sub = u32::try_from(sub).map_err(|_| fail("a place in the feed is too large"))?;
-            (self.gone, self.birth_ms) = (Some(Place { index, sub }), take_varint(rest)?);
+            (self.start, self.created_ms) = (Some(Place { index, sub }), take_varint(rest)?);
         }
         let mut names = Names::default();
         while !rest.is_empty() {
@@ -244,14 +251,15 @@ impl Feed {
 impl FeedEvent {
     /// The position of the event in the feed.
     pub fn place(&self) -> Place {
-        Place { index: self.stamp.index, sub: self.sub }
+        Place { index: self.meta.index, sub: self.sub }
     }
 
     /// Whether the event matches the filter.
     pub fn matches(&self, filter: &EventFilter) -> bool {
         let EventFilter { machine, id, state } = filter;
-        let fits =
-            |wanted: &Option<String>, found: &str| wanted.as_ref().is_none_or(|wanted| wanted == found);
+        let fits = |expected: &Option<String>, found: &str| {
+            expected.as_ref().is_none_or(|expected| expected == found)
+        };
         let to = self.names[2].as_deref().unwrap_or_default();
         fits(machine, &self.machine) && fits(id, &self.id) && fits(state, to)
     }
@@ -261,19 +269,19 @@ impl FeedEvent {
         let [event, from, to] =
             self.names.each_ref().map(|name| name.as_deref().unwrap_or_default().to_owned());
         let what = match self.kind {
-            Kind::Created => HistoryKind::Created { to },
-            Kind::Committed => HistoryKind::Committed { event, from, to },
-            Kind::TimedOut => HistoryKind::TimedOut { from, to },
-            Kind::Forced => HistoryKind::Forced { from, to },
-            Kind::Migrated => HistoryKind::Migrated { to },
-            Kind::Deleted => HistoryKind::Deleted { from },
-            Kind::Defined => HistoryKind::Defined,
+            EventKind::Created => HistoryKind::Created { to },
+            EventKind::Committed => HistoryKind::Committed { event, from, to },
+            EventKind::TimedOut => HistoryKind::TimedOut { from, to },
+            EventKind::Forced => HistoryKind::Forced { from, to },
+            EventKind::Migrated => HistoryKind::Migrated { to },
+            EventKind::Deleted => HistoryKind::Deleted { from },
+            EventKind::Defined => HistoryKind::Defined,
         };
-        record(what, self.revision, self.version, &self.stamp)
+        record(what, self.revision, self.version, &self.meta)
     }
 
     fn bytes(&self) -> usize {
-        EVENT_BYTES + self.id.len() + self.stamp.bytes()
+        EVENT_BYTES + self.id.len() + self.meta.bytes()
     }
 
     fn encode(&self, out: &mut Vec<u8>, names: &mut Names) {
@@ -284,7 +292,7 @@ impl FeedEvent {
         for number in [u64::from(self.sub), self.revision, self.version] {
             put_varint(out, number);
         }
-        put_stamp(out, &self.stamp);
+        put_stamp(out, &self.meta);
     }
 
     fn decode(rest: &mut &[u8], names: &mut Names) -> Result<FeedEvent, DecodeError> {
@@ -296,7 +304,7 @@ impl FeedEvent {
         let id = take_text(rest)?.into();
         let sub = u32::try_from(take_varint(rest)?).map_err(|_| fail("a place in the feed is too large"))?;
         let (revision, version) = (take_varint(rest)?, take_varint(rest)?);
-        Ok(FeedEvent { sub, machine, id, kind, names, revision, version, stamp: take_stamp(rest)? })
+        Ok(FeedEvent { sub, machine, id, kind, names, revision, version, meta: take_stamp(rest)? })
     }
 }
 

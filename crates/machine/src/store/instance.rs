@@ -12,8 +12,8 @@ use crate::data::Data;
 use crate::definition::StateId;
 use crate::fields;
 use crate::limits::Limits;
-use crate::request_text::text_of;
-use crate::signed::{Signed, SignedProposal};
+use crate::request_text::format_request_id;
+use crate::signed::{SignedProposal, SignedRecord};
 use crate::wire::{exactly, fail, put_bytes, put_varint, take_bytes, take_text, take_varint};
 
 /// One instance of a machine. To save memory, it refers to states and events by their positions in the definition, not by name.
@@ -34,17 +34,17 @@ pub(crate) struct Instance {
     /// The time at which the instance must leave its state, in milliseconds since 1970.
     pub(crate) deadline_ms: Option<u64>,
     /// The recent transitions, oldest first. Invariant: never empty. Their revisions are consecutive and end at `revision`.
-    pub(crate) moves: VecDeque<Move>,
+    pub(crate) transitions: VecDeque<TransitionRecord>,
     /// The newest rejections, oldest first.
-    pub(crate) refusals: VecDeque<Refusal>,
-    pub(crate) refusals_forgotten: u64,
-    /// The total size of the variable-length data in the history, in bytes. Invariant: the sum over `moves` and `refusals`.
+    pub(crate) rejections: VecDeque<RejectionRecord>,
+    pub(crate) evicted_rejections: u64,
+    /// The total size of the variable-length data in the history, in bytes. Invariant: the sum over `transitions` and `rejections`.
     pub(crate) bytes: usize,
 }
 
 /// The new state, context and deadline that a transition gives an instance.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub struct Step {
+pub struct StateChange {
     /// The state after the transition.
     pub to: StateId,
     /// The context after the transition; `None` if it is unchanged.
@@ -64,7 +64,7 @@ pub(crate) struct MigratingInstance {
 #[derive(Copy, Clone, PartialEq, Eq, Debug)]
 pub(crate) enum Deadline {
     /// The deadline is unchanged, because the instance stays in its state without entering it again.
-    Stays,
+    Unchanged,
     /// The new deadline, in milliseconds since 1970. `None`: the new state has no timeout.
     New(Option<u64>),
 }
@@ -86,91 +86,91 @@ pub(crate) enum Cause {
 
 /// One transition in the history of an instance.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub(crate) struct Move {
+pub(crate) struct TransitionRecord {
     pub(crate) from: StateId,
     pub(crate) to: StateId,
     pub(crate) cause: Cause,
     pub(crate) version: u64,
-    pub(crate) stamp: Stamp,
+    pub(crate) meta: RecordMeta,
 }
 
 /// One rejected proposal in the history of an instance.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub(crate) struct Refusal {
+pub(crate) struct RejectionRecord {
     pub(crate) revision: u64,
     pub(crate) state: StateId,
     pub(crate) version: u64,
     pub(crate) trigger: Trigger,
     pub(crate) code: RejectionCode,
-    pub(crate) stamp: Stamp,
+    pub(crate) meta: RecordMeta,
 }
 
 /// The origin of a history record: timestamp, index and term of its log entry, and optional details of the proposal.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub(crate) struct Stamp {
+pub(crate) struct RecordMeta {
     pub(crate) time_ms: u64,
     pub(crate) index: u64,
     pub(crate) term: u64,
     /// Actor, request id, data and signature. Most records have none of them, so a pointer saves memory.
-    pub(crate) extra: Option<Arc<Extra>>,
+    pub(crate) details: Option<Arc<RequestDetails>>,
 }
 
 /// The optional details of a proposal that the history keeps.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
-pub(crate) struct Extra {
+pub(crate) struct RequestDetails {
     pub(crate) actor: Option<String>,
     pub(crate) request_id: Option<String>,
     pub(crate) data: Option<String>,
     /// The proposal's text and signature, if the proposal was signed. In that case `actor`, `request_id` and `data` are `None`, because the text
     /// contains their values. The `Box` saves memory for unsigned proposals.
-    pub(crate) signed: Option<Box<Signed>>,
+    pub(crate) signed: Option<Box<SignedRecord>>,
 }
 
-impl Stamp {
-    pub(crate) fn new(context: &Context, data: Option<String>) -> Stamp {
-        let (actor, request_id) = (context.actor.clone(), context.request_id.as_ref().map(text_of));
-        Stamp::with(context, Extra { actor, request_id, data, signed: None })
+impl RecordMeta {
+    pub(crate) fn new(context: &Context, data: Option<String>) -> RecordMeta {
+        let (actor, request_id) = (context.actor.clone(), context.request_id.as_ref().map(format_request_id));
+        RecordMeta::with(context, RequestDetails { actor, request_id, data, signed: None })
     }
 
-    pub(crate) fn with(context: &Context, extra: Extra) -> Stamp {
-        let empty = extra == Extra::default();
-        Stamp {
+    pub(crate) fn with(context: &Context, details: RequestDetails) -> RecordMeta {
+        let empty = details == RequestDetails::default();
+        RecordMeta {
             time_ms: context.timestamp_ms,
             index: context.entry.index.0,
             term: context.entry.term.0,
-            extra: (!empty).then(|| Arc::new(extra)),
+            details: (!empty).then(|| Arc::new(details)),
         }
     }
 
     pub(crate) fn bytes(&self) -> usize {
         let length = |text: &Option<String>| text.as_ref().map_or(0, String::len);
-        self.extra.as_ref().map_or(0, |extra| {
-            let signed = extra.signed.as_deref().map_or(0, Signed::bytes);
-            length(&extra.actor) + length(&extra.request_id) + length(&extra.data) + signed
+        self.details.as_ref().map_or(0, |details| {
+            let signed = details.signed.as_deref().map_or(0, SignedRecord::bytes);
+            length(&details.actor) + length(&details.request_id) + length(&details.data) + signed
         })
     }
 }
 
-pub(crate) fn put_stamp(out: &mut Vec<u8>, stamp: &Stamp) {
-    put_varint(out, stamp.time_ms);
-    put_varint(out, stamp.index);
-    put_varint(out, stamp.term);
-    let parts = stamp.extra.as_deref().map(|extra| [&extra.actor, &extra.request_id, &extra.data]);
+pub(crate) fn put_stamp(out: &mut Vec<u8>, meta: &RecordMeta) {
+    put_varint(out, meta.time_ms);
+    put_varint(out, meta.index);
+    put_varint(out, meta.term);
+    let parts = meta.details.as_deref().map(|details| [&details.actor, &details.request_id, &details.data]);
     let parts = parts.unwrap_or([&None, &None, &None]);
     let present = parts.iter().enumerate().map(|(bit, part)| u8::from(part.is_some()) << bit);
-    let signed = stamp.extra.as_deref().and_then(|extra| extra.signed.as_deref());
+    let signed = meta.details.as_deref().and_then(|details| details.signed.as_deref());
     out.push(present.sum::<u8>() | if signed.is_some() { SIGNED } else { 0 });
     for part in parts.into_iter().flatten() {
         put_bytes(out, part.as_bytes());
     }
-    if let Some(Signed { proposal, public_key }) = signed {
+    if let Some(SignedRecord { proposal, public_key }) = signed {
         put_bytes(out, proposal.text.as_bytes());
         put_bytes(out, &proposal.signature);
         put_bytes(out, public_key);
     }
 }
 
-pub(crate) fn take_stamp(rest: &mut &[u8]) -> Result<Stamp, DecodeError> {
+pub(crate) fn take_stamp(rest: &mut &[u8]) -> Result<RecordMeta, DecodeError> {
     let (time_ms, index, term) = (take_varint(rest)?, take_varint(rest)?, take_varint(rest)?);
     let Some((present, after)) = rest.split_first() else { return Err(fail("a record ends early")) };
     *rest = after;
@@ -188,27 +188,32 @@ pub(crate) fn take_stamp(rest: &mut &[u8]) -> Result<Stamp, DecodeError> {
         let text = take_text(rest)?.to_owned();
         let signature = exactly(take_bytes(rest)?, "a signature")?;
         let public_key = exactly(take_bytes(rest)?, "a public key")?;
-        Some(Signed { proposal: SignedProposal { text, signature }, public_key })
+        Some(SignedRecord { proposal: SignedProposal { text, signature }, public_key })
     };
-    let extra = Extra { actor, request_id, data, signed: signed.map(Box::new) };
-    let extra = (*present != 0).then(|| Arc::new(extra));
-    Ok(Stamp { time_ms, index, term, extra })
+    let details = RequestDetails { actor, request_id, data, signed: signed.map(Box::new) };
+    let details = (*present != 0).then(|| Arc::new(details));
+    Ok(RecordMeta { time_ms, index, term, details })
 }
 
 /// Marks a record with a signed proposal (from feature level 2 on).
 const SIGNED: u8 = 0b1000;
 
-pub(crate) fn record(what: HistoryKind, revision: u64, version: u64, stamp: &Stamp) -> HistoryRecord<String> {
-    let Stamp { time_ms, index, term, extra } = stamp.clone();
-    let Extra { actor, request_id, data, signed } = extra.as_deref().cloned().unwrap_or_default();
-    let signed = signed.map(|signed| Signed::into_proof(*signed));
+pub(crate) fn record(
+    what: HistoryKind,
+    revision: u64,
+    version: u64,
+    meta: &RecordMeta,
+) -> HistoryRecord<String> {
+    let RecordMeta { time_ms, index, term, details } = meta.clone();
+    let RequestDetails { actor, request_id, data, signed } = details.as_deref().cloned().unwrap_or_default();
+    let signed = signed.map(|signed| SignedRecord::into_proof(*signed));
     HistoryRecord { what, revision, version, index, term, time_ms, actor, request_id, data, signed }
 }
 
-impl Refusal {
+impl RejectionRecord {
     fn bytes(&self) -> usize {
         let (Trigger::Event(name) | Trigger::State(name) | Trigger::Force(name)) = &self.trigger;
-        name.len() + self.stamp.bytes()
+        name.len() + self.meta.bytes()
     }
 }
 
@@ -218,10 +223,10 @@ impl Instance {
         version: u64,
         initial: StateId,
         (context, deadline_ms): (Vec<Data>, Option<u64>),
-        stamp: Stamp,
+        meta: RecordMeta,
     ) -> Instance {
-        let (created_ms, bytes) = (stamp.time_ms, stamp.bytes());
-        let creation = Move { from: initial, to: initial, cause: Cause::Creation, version, stamp };
+        let (created_ms, bytes) = (meta.time_ms, meta.bytes());
+        let creation = TransitionRecord { from: initial, to: initial, cause: Cause::Creation, version, meta };
         Instance {
             version,
             state: initial,
@@ -231,36 +236,36 @@ impl Instance {
             timer_ms: created_ms,
             context: context.into(),
             deadline_ms,
-            moves: VecDeque::from([creation]),
-            refusals: VecDeque::new(),
-            refusals_forgotten: 0,
+            transitions: VecDeque::from([creation]),
+            rejections: VecDeque::new(),
+            evicted_rejections: 0,
             bytes,
         }
     }
 
     /// Validates an instance that was read from a snapshot, and recomputes its size. `None` if its fields are inconsistent.
     pub(crate) fn restore(mut self) -> Option<Instance> {
-        let last = self.moves.back()?;
-        let kept = u64::try_from(self.moves.len()).ok()?;
+        let last = self.transitions.back()?;
+        let kept = u64::try_from(self.transitions.len()).ok()?;
         if last.to != self.state || self.revision < kept {
             return None;
         }
-        let moves = self.moves.iter().map(|record| record.stamp.bytes()).sum::<usize>();
-        self.bytes = moves + self.refusals.iter().map(Refusal::bytes).sum::<usize>();
+        let transitions = self.transitions.iter().map(|record| record.meta.bytes()).sum::<usize>();
+        self.bytes = transitions + self.rejections.iter().map(RejectionRecord::bytes).sum::<usize>();
         Some(self)
     }
 
     /// Applies a transition to the instance and records it in the history.
-    pub(crate) fn go(&mut self, cause: Cause, step: Step, stamp: Stamp, limits: &Limits) {
-        let Step { to, context, deadline } = step;
+    pub(crate) fn transition(&mut self, cause: Cause, step: StateChange, meta: RecordMeta, limits: &Limits) {
+        let StateChange { to, context, deadline } = step;
         if let Some(context) = context {
             self.context = context.into();
         }
         if let Deadline::New(deadline_ms) = deadline {
-            (self.deadline_ms, self.since_ms, self.timer_ms) = (deadline_ms, stamp.time_ms, stamp.time_ms);
+            (self.deadline_ms, self.since_ms, self.timer_ms) = (deadline_ms, meta.time_ms, meta.time_ms);
         }
         let from = std::mem::replace(&mut self.state, to);
-        self.record(cause, from, stamp, limits);
+        self.record(cause, from, meta, limits);
     }
 
     /// Moves the instance to a newer version of its machine and records the migration in the history.
@@ -268,95 +273,104 @@ impl Instance {
         &mut self,
         version: u64,
         MigratingInstance { state, context, timer_ms, deadline_ms }: MigratingInstance,
-        stamp: Stamp,
+        meta: RecordMeta,
         limits: &Limits,
     ) {
         (self.version, self.state, self.context) = (version, state, context);
         (self.timer_ms, self.deadline_ms) = (timer_ms, deadline_ms);
-        self.record(Cause::Migration, state, stamp, limits);
+        self.record(Cause::Migration, state, meta, limits);
     }
 
     /// Adds the transition that the instance has just made to its history, and increments the revision.
-    fn record(&mut self, cause: Cause, from: StateId, stamp: Stamp, limits: &Limits) {
+    fn record(&mut self, cause: Cause, from: StateId, meta: RecordMeta, limits: &Limits) {
         let to = self.state;
-        self.bytes += stamp.bytes();
+        self.bytes += meta.bytes();
         self.revision += 1;
-        self.moves.push_back(Move { from, to, cause, version: self.version, stamp });
-        if self.moves.len() > limits.max_transitions_per_instance.max(1) {
-            self.forget_move();
+        self.transitions.push_back(TransitionRecord { from, to, cause, version: self.version, meta });
+        if self.transitions.len() > limits.max_transitions_per_instance.max(1) {
+            self.evict_transition();
         }
-        self.keep_within(limits);
+        self.evict_to_fit(limits);
     }
 
     /// Adds a rejection to the history.
-    pub(crate) fn refuse(&mut self, trigger: Trigger, code: RejectionCode, stamp: Stamp, limits: &Limits) {
-        let refusal = Refusal {
+    pub(crate) fn record_rejection(
+        &mut self,
+        trigger: Trigger,
+        code: RejectionCode,
+        meta: RecordMeta,
+        limits: &Limits,
+    ) {
+        let rejection = RejectionRecord {
             revision: self.revision,
             state: self.state,
             version: self.version,
             trigger,
             code,
-            stamp,
+            meta,
         };
-        self.bytes += refusal.bytes();
-        self.refusals.push_back(refusal);
-        if self.refusals.len() > limits.max_rejections_per_instance {
-            self.forget_refusal();
+        self.bytes += rejection.bytes();
+        self.rejections.push_back(rejection);
+        if self.rejections.len() > limits.max_rejections_per_instance {
+            self.evict_rejection();
         }
-        self.keep_within(limits);
+        self.evict_to_fit(limits);
     }
 
     /// Whether the history already contains a signed proposal with this text.
     pub(crate) fn has_signed(&self, text: &str) -> bool {
-        let moves = self.moves.iter().map(|record| &record.stamp);
-        let mut stamps = moves.chain(self.refusals.iter().map(|record| &record.stamp));
-        stamps.any(|stamp| {
-            let signed = stamp.extra.as_ref().and_then(|extra| extra.signed.as_ref());
+        let transitions = self.transitions.iter().map(|record| &record.meta);
+        let mut stamps = transitions.chain(self.rejections.iter().map(|record| &record.meta));
+        stamps.any(|meta| {
+            let signed = meta.details.as_ref().and_then(|details| details.signed.as_ref());
             signed.is_some_and(|signed| signed.proposal.text == text)
         })
     }
 
     /// The estimated memory of the instance, in bytes.
     pub(crate) fn size(&self) -> u64 {
-        let records = MOVE_BYTES * self.moves.len() + REFUSAL_BYTES * self.refusals.len();
+        let records = TRANSITION_BYTES * self.transitions.len() + REJECTION_BYTES * self.rejections.len();
         (INSTANCE_BYTES + fields::bytes(&self.context) + records + self.bytes) as u64
     }
 
     /// The last transition.
-    pub(crate) fn last_move(&self) -> &Move {
-        self.moves.back().expect("an instance keeps at least its newest move")
+    pub(crate) fn last_transition(&self) -> &TransitionRecord {
+        self.transitions.back().expect("an instance keeps at least its newest move")
     }
 
     /// The oldest revision that is still kept.
     pub(crate) fn oldest_revision(&self) -> u64 {
-        self.revision + 1 - self.moves.len() as u64
+        self.revision + 1 - self.transitions.len() as u64
     }
 
     /// Removes the oldest records until the history is within its limit. The last transition always stays.
-    fn keep_within(&mut self, limits: &Limits) {
+    fn evict_to_fit(&mut self, limits: &Limits) {
         while self.bytes > limits.max_history_bytes_per_instance {
-            let oldest_move =
-                self.moves.front().filter(|_| self.moves.len() > 1).map(|record| record.stamp.index);
-            let oldest_refusal = self.refusals.front().map(|record| record.stamp.index);
-            match (oldest_move, oldest_refusal) {
+            let oldest_transition = self
+                .transitions
+                .front()
+                .filter(|_| self.transitions.len() > 1)
+                .map(|record| record.meta.index);
+            let oldest_rejection = self.rejections.front().map(|record| record.meta.index);
+            match (oldest_transition, oldest_rejection) {
                 (None, None) => return,
-                (Some(moved), Some(refused)) if refused < moved => self.forget_refusal(),
-                (None, Some(_)) => self.forget_refusal(),
-                (Some(_), _) => self.forget_move(),
+                (Some(moved), Some(refused)) if refused < moved => self.evict_rejection(),
+                (None, Some(_)) => self.evict_rejection(),
+                (Some(_), _) => self.evict_transition(),
             }
         }
     }
 
-    fn forget_move(&mut self) {
-        if let Some(forgotten) = self.moves.pop_front() {
-            self.bytes -= forgotten.stamp.bytes();
+    fn evict_transition(&mut self) {
+        if let Some(evicted) = self.transitions.pop_front() {
+            self.bytes -= evicted.meta.bytes();
         }
     }
 
-    fn forget_refusal(&mut self) {
-        if let Some(forgotten) = self.refusals.pop_front() {
-            self.bytes -= forgotten.bytes();
-            self.refusals_forgotten += 1;
+    fn evict_rejection(&mut self) {
+        if let Some(evicted) = self.rejections.pop_front() {
+            self.bytes -= evicted.bytes();
+            self.evicted_rejections += 1;
         }
     }
 }
@@ -364,6 +378,6 @@ impl Instance {
 /// The estimated memory of an instance in bytes, including its id and its index entries, but not its context and its history.
 const INSTANCE_BYTES: usize = 450;
 /// The estimated memory use of one transition record in a history, in bytes, without its strings.
-const MOVE_BYTES: usize = 48;
+const TRANSITION_BYTES: usize = 48;
 /// The estimated memory use of one rejection record in a history, in bytes, without its strings.
-const REFUSAL_BYTES: usize = 88;
+const REJECTION_BYTES: usize = 88;

@@ -156,7 +156,7 @@ impl Principals {
 
     /// Why `requester` may not make this change now, if it may not. This must run in `apply`: two changes that are each harmless can together empty
     /// the table, and an empty table makes every client certificate an operator.
-    pub(crate) fn refusal(&self, change: &AccessChange, requester: &Requester) -> Option<TableOutcome> {
+    pub(crate) fn authorize(&self, change: &AccessChange, requester: &Requester) -> Option<TableOutcome> {
         let is_open = self.is_empty() && !requester.has_static_operator;
         if let Some(name) = &requester.name {
             let entry = self.get(name).filter(|principal| principal.token == requester.token);

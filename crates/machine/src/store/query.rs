@@ -8,13 +8,13 @@ use quorate_api::feed::{EventFilter, Place};
 use quorate_api::history::{HistoryKind, HistoryPage, HistoryRecord};
 use quorate_api::instance::{Count, InstanceSummary};
 
-use crate::agenda::Aged;
+use crate::agenda::AgeKey;
 use crate::command::Trigger;
 use crate::condition::Condition;
 use crate::definition::{BUILT_IN, Definition, StateId};
 use crate::feed::FeedPage;
 use crate::fields;
-use crate::instance::{Cause, Instance, Move, Refusal, record};
+use crate::instance::{Cause, Instance, RejectionRecord, TransitionRecord, record};
 use crate::machine::Machine;
 use crate::meter::Meter;
 use crate::registry::Registry;
@@ -158,7 +158,7 @@ impl Registry {
     pub fn instance(&self, machine: &str, id: &str) -> Result<quorate_api::instance::Instance, QueryError> {
         let (found, instance) = self.find(machine, id)?;
         let definition = found.definition_of(instance);
-        let last = &instance.last_move().stamp;
+        let last = &instance.last_transition().meta;
         Ok(quorate_api::instance::Instance {
             machine: machine.to_owned(),
             id: id.to_owned(),
@@ -202,14 +202,14 @@ impl Registry {
             Some(by_age) => Box::new(by_age),
             None => Box::new(by_id),
         };
-        let (mut page, mut last_looked_at) = (Vec::new(), None);
+        let (mut page, mut last_scanned) = (Vec::new(), None);
         for (cursor, id, instance) in range {
             meter.charge(1);
             if page.len() >= limit || meter.is_exhausted() {
                 // If no instance was scanned (`limit` is 0), return the caller's cursor unchanged.
-                return Ok((page, last_looked_at.or(after.map(str::to_owned))));
+                return Ok((page, last_scanned.or(after.map(str::to_owned))));
             }
-            last_looked_at = Some(cursor);
+            last_scanned = Some(cursor);
             let definition = found.definition_of(instance);
             let name = definition.state_name(instance.state);
             let in_state = filter.state.as_deref().is_none_or(|state| state == name);
@@ -222,7 +222,7 @@ impl Registry {
                     revision: instance.revision,
                     version: instance.version,
                     since_ms: instance.since_ms,
-                    changed_ms: instance.last_move().stamp.time_ms,
+                    changed_ms: instance.last_transition().meta.time_ms,
                 });
             }
         }
@@ -238,16 +238,18 @@ impl Registry {
         after: Option<&str>,
     ) -> impl Iterator<Item = (String, &'a Arc<str>, &'a Arc<Instance>)> + use<'a> {
         let states = match &filter.state {
-            Some(state) => machine.places(state),
-            None => machine.all_places(),
+            Some(state) => machine.occupied(state),
+            None => machine.all_occupied(),
         };
-        let (name, mut last) = (machine.latest().shared_name(), after.and_then(read_aged));
+        let (name, mut last) = (machine.latest().shared_name(), after.and_then(parse_age_cursor));
         std::iter::from_fn(move || {
-            let next =
-                self.agenda.oldest(&name, &states, last.as_ref()).filter(|(at_ms, _)| *at_ms <= before_ms)?;
+            let next = self
+                .indexes
+                .oldest(&name, &states, last.as_ref())
+                .filter(|(at_ms, _)| *at_ms <= before_ms)?;
             last = Some(next.clone());
-            let instance = machine.instances.get(&next.1).expect("the agenda has only instances");
-            Some((write_aged(next), &next.1, instance))
+            let instance = machine.instances.get(&next.1).expect("the indexes has only instances");
+            Some((format_age_cursor(next), &next.1, instance))
         })
     }
 
@@ -310,17 +312,18 @@ impl Registry {
             id: id.to_owned(),
             records: Vec::new(),
             oldest_revision,
-            rejections_forgotten: instance.refusals_forgotten,
+            rejections_forgotten: instance.evicted_rejections,
             next: None,
         };
-        let moves = (oldest_revision..).zip(&instance.moves).filter(|(revision, _)| *revision >= from);
+        let transitions =
+            (oldest_revision..).zip(&instance.transitions).filter(|(revision, _)| *revision >= from);
         // If the caller gave no start revision, also include rejections that are older than the oldest transition in the history.
-        let wanted = |refusal: &&Refusal| from_revision.is_none() || refusal.revision >= from;
-        let mut refusals = instance.refusals.iter().filter(wanted).peekable();
+        let expected = |rejection: &&RejectionRecord| from_revision.is_none() || rejection.revision >= from;
+        let mut rejections = instance.rejections.iter().filter(expected).peekable();
         let (mut bytes, mut counted) = (0, 0);
-        for (revision, moved) in moves {
-            while let Some(refusal) = refusals.next_if(|refusal| refusal.revision < revision) {
-                page.records.push(refused(found, refusal));
+        for (revision, moved) in transitions {
+            while let Some(rejection) = rejections.next_if(|rejection| rejection.revision < revision) {
+                page.records.push(refused(found, rejection));
             }
             let data_bytes = |record: &HistoryRecord<String>| {
                 let signed = record.signed.as_ref().map_or(0, |proof| proof.text.len());
@@ -332,9 +335,9 @@ impl Registry {
                 page.next = Some(revision);
                 return Ok(page);
             }
-            page.records.push(went(found, moved, revision));
+            page.records.push(transition_record(found, moved, revision));
         }
-        page.records.extend(refusals.map(|refusal| refused(found, refusal)));
+        page.records.extend(rejections.map(|rejection| refused(found, rejection)));
         Ok(page)
     }
 
@@ -357,12 +360,12 @@ impl Registry {
 impl Registry {
     /// The time at which the feed began, in milliseconds since 1970. `None`: there is no feed yet.
     pub fn feed_created_ms(&self) -> Option<u64> {
-        self.feed.gone.map(|_| self.feed.birth_ms)
+        self.feed.start.map(|_| self.feed.created_ms)
     }
 
     /// The oldest position from which a reader can continue: the feed still keeps all events after it.
     pub fn feed_start(&self) -> Option<Place> {
-        self.feed.gone
+        self.feed.start
     }
 
     /// Counts the events that follow the position `place` in the feed of changes.
@@ -371,8 +374,8 @@ impl Registry {
         let first = chunks.partition_point(|chunk| chunk.last().is_some_and(|last| last.place() <= place));
         let later = chunks.range(first..).map(|chunk| chunk.len()).sum::<usize>();
         let before = chunks.get(first).map_or(0, |chunk| {
-            let gone = if first == 0 { self.feed.skipped } else { 0 };
-            gone.max(chunk.partition_point(|event| event.place() <= place))
+            let start = if first == 0 { self.feed.skipped } else { 0 };
+            start.max(chunk.partition_point(|event| event.place() <= place))
         });
         (later - before) as u64
     }
@@ -393,7 +396,7 @@ impl Registry {
         filter: &EventFilter,
         limit: usize,
     ) -> Result<FeedPage, QueryError> {
-        if self.feed.gone.is_none_or(|gone| place < gone) {
+        if self.feed.start.is_none_or(|start| place < start) {
             return Err(QueryError::Gone);
         }
         let (mut events, mut through) = (Vec::new(), place);
@@ -445,16 +448,16 @@ impl Machine {
 }
 
 /// Formats the cursor for a list that is sorted by the time at which instances entered their state.
-pub(crate) fn write_aged((at_ms, id): &Aged) -> String {
+pub(crate) fn format_age_cursor((at_ms, id): &AgeKey) -> String {
     format!("{at_ms} {id}")
 }
 
-pub(crate) fn read_aged(cursor: &str) -> Option<Aged> {
+pub(crate) fn parse_age_cursor(cursor: &str) -> Option<AgeKey> {
     let (at_ms, id) = cursor.split_once(' ')?;
     Some((at_ms.parse().ok()?, id.into()))
 }
 
-fn went(machine: &Machine, moved: &Move, revision: u64) -> HistoryRecord<String> {
+fn transition_record(machine: &Machine, moved: &TransitionRecord, revision: u64) -> HistoryRecord<String> {
     let to = machine.name_of(moved.version, moved.to);
     let from = || machine.name_of(moved.version, moved.from);
     let what = match moved.cause {
@@ -466,17 +469,17 @@ fn went(machine: &Machine, moved: &Move, revision: u64) -> HistoryRecord<String>
         Cause::Force => HistoryKind::Forced { from: from(), to },
         Cause::Migration => HistoryKind::Migrated { to },
     };
-    record(what, revision, moved.version, &moved.stamp)
+    record(what, revision, moved.version, &moved.meta)
 }
 
-fn refused(machine: &Machine, refusal: &Refusal) -> HistoryRecord<String> {
-    let (event, to) = match &refusal.trigger {
+fn refused(machine: &Machine, rejection: &RejectionRecord) -> HistoryRecord<String> {
+    let (event, to) = match &rejection.trigger {
         Trigger::Event(name) => (Some(name.clone()), None),
         Trigger::State(name) | Trigger::Force(name) => (None, Some(name.clone())),
     };
-    let state = machine.name_of(refusal.version, refusal.state);
-    let what = HistoryKind::Rejected { event, to, state, code: refusal.code };
-    record(what, refusal.revision, refusal.version, &refusal.stamp)
+    let state = machine.name_of(rejection.version, rejection.state);
+    let what = HistoryKind::Rejected { event, to, state, code: rejection.code };
+    record(what, rejection.revision, rejection.version, &rejection.meta)
 }
 
 /// The maximum number of instances that one call of [`Registry::list`] looks at. It is limited because `apply` waits while a read runs.

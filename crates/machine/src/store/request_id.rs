@@ -3,7 +3,7 @@
 use quorate_replica::request::RequestId;
 
 /// Formats a request id for the history. A session request becomes `<32 hex digits>:<sequence>`; an idempotency key is used as it is.
-pub(crate) fn text_of(request: &RequestId) -> String {
+pub(crate) fn format_request_id(request: &RequestId) -> String {
     match request {
         RequestId::Session { session, sequence, .. } => {
             // This runs for each applied command. Writing the digits by hand is much faster than a format string.
@@ -34,14 +34,14 @@ const MAX_SEQUENCE_DIGITS: usize = 20;
 mod tests {
     use quorate_replica::request::RequestId;
 
-    use super::text_of;
+    use super::format_request_id;
 
     #[test]
     fn the_digits_are_those_of_a_format_string() {
         for (session, sequence) in [(0, 0), (0xab, 2), (u128::MAX, u64::MAX), (1 << 127, 10_000)] {
             let request = RequestId::Session { session, sequence, acknowledged: 0 };
-            assert_eq!(text_of(&request), format!("{session:032x}:{sequence}"));
+            assert_eq!(format_request_id(&request), format!("{session:032x}:{sequence}"));
         }
-        assert_eq!(text_of(&RequestId::Key("k1".into())), "k1");
+        assert_eq!(format_request_id(&RequestId::Key("k1".into())), "k1");
     }
 }

@@ -20,11 +20,11 @@ use std::sync::Arc;
 use quorate_api::outcome::RejectionCode;
 use quorate_replica::state_machine::DecodeError;
 
-use crate::agenda::Agenda;
+use crate::agenda::Indexes;
 use crate::command::Trigger;
 use crate::data::Data;
 use crate::definition::{Definition, StateId};
-use crate::instance::{Cause, Instance, Move, Refusal, put_stamp, take_stamp};
+use crate::instance::{Cause, Instance, RejectionRecord, TransitionRecord, put_stamp, take_stamp};
 use crate::limits::Limits;
 use crate::machine::Machine;
 use crate::names::check_id;
@@ -125,7 +125,7 @@ pub(crate) fn read(source: &mut dyn Read, limits: Limits) -> io::Result<Registry
                 let instances = machine.instances.iter();
                 instances.map(|(id, instance)| (&**machine.definition_of(instance), id, &**instance))
             });
-            registry.agenda = Agenda::of(instances);
+            registry.indexes = Indexes::of(instances);
             return Ok(registry);
         }
     }
@@ -194,25 +194,25 @@ impl Restoring {
         let machine = machine.ok_or_else(|| fail("an instance before its machine"))?;
         let id: Arc<str> = fields.text(1)?.into();
         let version = fields.number(2)?;
-        let places = Places { machine };
+        let occupied = Places { machine };
         let deadline_ms = fields.optional_number(10)?;
-        let moves = places.moves(fields.bytes(7)?)?;
+        let transitions = occupied.transitions(fields.bytes(7)?)?;
         let since_ms = match fields.optional_number(11)? {
             Some(since_ms) => since_ms,
-            None => moves.back().map_or(0, |last| last.stamp.time_ms),
+            None => transitions.back().map_or(0, |last| last.meta.time_ms),
         };
         let instance = Instance {
             version,
-            state: places.state(version, fields.number(3)?)?,
+            state: occupied.state(version, fields.number(3)?)?,
             revision: fields.number(4)?,
             created_ms: fields.number(5)?,
             since_ms,
             timer_ms: fields.optional_number(12)?.unwrap_or(since_ms),
-            context: places.context(version, fields.optional(9).unwrap_or_default())?,
+            context: occupied.context(version, fields.optional(9).unwrap_or_default())?,
             deadline_ms,
-            refusals_forgotten: fields.number(6)?,
-            moves,
-            refusals: places.refusals(fields.bytes(8)?)?,
+            evicted_rejections: fields.number(6)?,
+            transitions,
+            rejections: occupied.rejections(fields.bytes(8)?)?,
             bytes: 0,
         };
         let instance = instance.restore().ok_or_else(|| fail("an instance does not fit its history"))?;
@@ -238,12 +238,12 @@ fn read_record(source: &mut dyn Read, buffer: &mut Vec<u8>) -> io::Result<()> {
 }
 
 fn put_instance(writer: &mut Writer<'_>, id: &str, instance: &Instance) {
-    let mut moves = Vec::new();
-    for record in &instance.moves {
-        put_varint(&mut moves, u64::from(record.from.0));
-        put_varint(&mut moves, u64::from(record.to.0));
+    let mut transitions = Vec::new();
+    for record in &instance.transitions {
+        put_varint(&mut transitions, u64::from(record.from.0));
+        put_varint(&mut transitions, u64::from(record.to.0));
         put_varint(
-            &mut moves,
+            &mut transitions,
             match record.cause {
                 Cause::Creation => 0,
                 Cause::Event(event) => u64::from(event) + 1,
@@ -252,26 +252,26 @@ fn put_instance(writer: &mut Writer<'_>, id: &str, instance: &Instance) {
                 Cause::Migration => MIGRATION,
             },
         );
-        put_varint(&mut moves, record.version);
-        put_stamp(&mut moves, &record.stamp);
+        put_varint(&mut transitions, record.version);
+        put_stamp(&mut transitions, &record.meta);
     }
-    let mut refusals = Vec::new();
-    for record in &instance.refusals {
-        put_varint(&mut refusals, record.revision);
-        put_varint(&mut refusals, u64::from(record.state.0));
-        put_varint(&mut refusals, record.version);
+    let mut rejections = Vec::new();
+    for record in &instance.rejections {
+        put_varint(&mut rejections, record.revision);
+        put_varint(&mut rejections, u64::from(record.state.0));
+        put_varint(&mut rejections, record.version);
         let (kind, name) = match &record.trigger {
             Trigger::Event(name) => (0, name),
             Trigger::State(name) => (1, name),
             Trigger::Force(name) => (2, name),
         };
-        refusals.extend([record.code.number(), kind]);
-        put_bytes(&mut refusals, name.as_bytes());
-        put_stamp(&mut refusals, &record.stamp);
+        rejections.extend([record.code.number(), kind]);
+        put_bytes(&mut rejections, name.as_bytes());
+        put_stamp(&mut rejections, &record.meta);
     }
     writer.text(1, id).number(2, instance.version).number(3, u64::from(instance.state.0));
-    writer.number(4, instance.revision).number(5, instance.created_ms).number(6, instance.refusals_forgotten);
-    writer.bytes(7, &moves).bytes(8, &refusals);
+    writer.number(4, instance.revision).number(5, instance.created_ms).number(6, instance.evicted_rejections);
+    writer.bytes(7, &transitions).bytes(8, &rejections);
     if !instance.context.is_empty() {
         let mut context = Vec::new();
         instance.context.iter().for_each(|value| value.encode(&mut context));
@@ -280,7 +280,7 @@ fn put_instance(writer: &mut Writer<'_>, id: &str, instance: &Instance) {
     if let Some(deadline_ms) = instance.deadline_ms {
         writer.number(10, deadline_ms);
     }
-    if instance.since_ms != instance.last_move().stamp.time_ms {
+    if instance.since_ms != instance.last_transition().meta.time_ms {
         writer.number(11, instance.since_ms);
     }
     if instance.timer_ms != instance.since_ms {
@@ -335,31 +335,31 @@ impl Places<'_> {
         event.map(Cause::Event).ok_or_else(|| fail("an unknown event"))
     }
 
-    fn moves(&self, mut rest: &[u8]) -> Result<VecDeque<Move>, DecodeError> {
-        let mut moves = VecDeque::new();
+    fn transitions(&self, mut rest: &[u8]) -> Result<VecDeque<TransitionRecord>, DecodeError> {
+        let mut transitions = VecDeque::new();
         while !rest.is_empty() {
             let (from, to) = (take_varint(&mut rest)?, take_varint(&mut rest)?);
             let (event, version) = (take_varint(&mut rest)?, take_varint(&mut rest)?);
-            moves.push_back(Move {
+            transitions.push_back(TransitionRecord {
                 from: self.state(version, from)?,
                 to: self.state(version, to)?,
                 cause: self.cause(version, event)?,
                 version,
-                stamp: take_stamp(&mut rest)?,
+                meta: take_stamp(&mut rest)?,
             });
         }
-        Ok(moves)
+        Ok(transitions)
     }
 
-    fn refusals(&self, mut rest: &[u8]) -> Result<VecDeque<Refusal>, DecodeError> {
-        let mut refusals = VecDeque::new();
+    fn rejections(&self, mut rest: &[u8]) -> Result<VecDeque<RejectionRecord>, DecodeError> {
+        let mut rejections = VecDeque::new();
         while !rest.is_empty() {
             let (revision, state) = (take_varint(&mut rest)?, take_varint(&mut rest)?);
             let version = take_varint(&mut rest)?;
             let [code, kind, after @ ..] = rest else { return Err(fail("a rejection ends early")) };
             rest = after;
             let name = take_text(&mut rest)?.to_owned();
-            refusals.push_back(Refusal {
+            rejections.push_back(RejectionRecord {
                 revision,
                 state: self.state(version, state)?,
                 version,
@@ -370,10 +370,10 @@ impl Places<'_> {
                     _ => return Err(fail("an unknown kind of proposal")),
                 },
                 code: RejectionCode::from_number(*code).ok_or_else(|| fail("an unknown rejection code"))?,
-                stamp: take_stamp(&mut rest)?,
+                meta: take_stamp(&mut rest)?,
             });
         }
-        Ok(refusals)
+        Ok(rejections)
     }
 }
 

@@ -11,7 +11,7 @@ use quorate_machine::{
 };
 use quorate_replica::state_machine::Codec;
 
-use crate::support::through_codec;
+use crate::support::round_trip;
 
 fn proposal(trigger: Trigger) -> ProposeCommand {
     ProposeCommand {
@@ -94,10 +94,10 @@ fn replies() -> Vec<Reply> {
         Reason::MachineNotFound { machine: text("?"), close: None },
         Reason::InstanceNotFound { machine: text("job"), id: text("7") },
         Reason::AlreadyExists { id: text("7") },
-        Reason::Full { instances: 9, max_instances: 9 },
+        Reason::InstanceLimit { instances: 9, max_instances: 9 },
         Reason::UnknownEvent { event: event.clone(), close: close.clone() },
         Reason::NotHandled { state: state.clone(), event },
-        Reason::NoWay { state: state.clone(), to: to.clone() },
+        Reason::NoPath { state: state.clone(), to: to.clone() },
         Reason::UnknownState { to, close },
         Reason::Final { state: state.clone() },
         Reason::Conflict { expected_state: None, expected_revision, state: state.clone(), revision },
@@ -122,8 +122,8 @@ fn replies() -> Vec<Reply> {
 
 #[test]
 fn every_command_and_reply_is_read_back_as_it_was_written() {
-    commands().iter().for_each(|command| drop(through_codec(command)));
-    replies().iter().for_each(|reply| drop(through_codec(reply)));
+    commands().iter().for_each(|command| drop(round_trip(command)));
+    replies().iter().for_each(|reply| drop(round_trip(reply)));
 }
 
 #[test]
@@ -193,12 +193,12 @@ fn what_could_never_be_accepted_is_refused_before_the_log() {
             "too large: the definition has 1048577 bytes, the limit is 1048576",
         ),
     ] {
-        let told = match command.check() {
+        let summary = match command.check() {
             Ok(()) => "ok".to_owned(),
             Err(CheckError::Malformed { detail }) => detail,
             Err(error @ CheckError::TooLarge { .. }) => format!("too large: {error}"),
         };
-        assert_eq!(told, expected);
+        assert_eq!(summary, expected);
     }
 }
 

@@ -22,8 +22,9 @@ fn every_definition_of_the_users_page_is_accepted_and_every_error_is_as_shown() 
             }
             "toml error" => {
                 let errors = parse(&text, Format::Toml).errors;
-                let told: Vec<String> = errors.iter().map(|error| error.render("job.toml", &text)).collect();
-                last_fault = told.join("\n");
+                let summary: Vec<String> =
+                    errors.iter().map(|error| error.render("job.toml", &text)).collect();
+                last_fault = summary.join("\n");
             }
             "text" => {
                 assert_eq!(text, last_fault);
@@ -51,9 +52,9 @@ fn every_example_of_a_rejection_is_rejected_as_the_page_shows() {
         let [code, example, message] = cells[..] else { continue };
         let Some(command) = example.strip_prefix("`quorate ") else { continue };
         let command = command.trim_end_matches(['`', '\'']).replace(" --data '", " data=");
-        let told = driver.line(&command.replace(" --expect-revision ", " rev="));
+        let summary = driver.line(&command.replace(" --expect-revision ", " rev="));
         let expected = format!("{}: {}", code.trim_matches(['|', ' ', '`']), message.trim_end_matches(" |"));
-        assert!(told.starts_with(&expected), "{example} is answered\n{told}\n{expected}");
+        assert!(summary.starts_with(&expected), "{example} is answered\n{summary}\n{expected}");
         tried += 1;
     }
     assert_eq!(tried, 9, "the page lost its examples");

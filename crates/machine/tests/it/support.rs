@@ -18,7 +18,7 @@ pub(crate) struct Driver {
     pub(crate) actor: Option<String>,
     pub(crate) request_id: Option<RequestId>,
     /// Extra time that a test adds to the clock, in milliseconds. The clock also advances by one second for each entry.
-    pub(crate) later_ms: u64,
+    pub(crate) clock_offset_ms: u64,
 }
 
 impl Driver {
@@ -28,18 +28,18 @@ impl Driver {
             index: 0,
             actor: None,
             request_id: None,
-            later_ms: 0,
+            clock_offset_ms: 0,
         }
     }
 
     pub(crate) fn apply(&mut self, command: &Command) -> Reply {
         let context = self.next_entry();
-        let command: Command = through_codec(command);
-        through_codec(&self.registry.apply(&context, command))
+        let command: Command = round_trip(command);
+        round_trip(&self.registry.apply(&context, command))
     }
 
     /// Handles all expired timeouts by calling `wake` repeatedly, as a node does. Returns the number of calls; each call uses one log entry.
-    pub(crate) fn wakes(&mut self) -> u64 {
+    pub(crate) fn fire_timeouts(&mut self) -> u64 {
         let begin = self.index;
         // `now_ms() + 1_000` is the timestamp of the next log entry: the test clock advances by one second for each entry.
         while self.registry.wake_at_ms().is_some_and(|at_ms| at_ms <= self.now_ms() + 1_000) {
@@ -51,7 +51,7 @@ impl Driver {
 
     /// The time of the last entry.
     pub(crate) fn now_ms(&self) -> u64 {
-        1_000 * self.index + self.later_ms
+        1_000 * self.index + self.clock_offset_ms
     }
 
     fn next_entry(&mut self) -> Context {
@@ -67,7 +67,7 @@ impl Driver {
     pub(crate) fn line(&mut self, line: &str) -> String {
         match line.strip_prefix("define ") {
             Some(toml) => self.define(toml),
-            None => told(&self.reply(line)),
+            None => summary(&self.reply(line)),
         }
     }
 
@@ -88,7 +88,7 @@ impl Driver {
     pub(crate) fn define(&mut self, toml: &str) -> String {
         let definition = definition(toml);
         let (canonical_json, hash) = (definition.canonical_json().to_owned(), definition.hash());
-        told(&self.apply(&Command::Define { canonical_json, hash }))
+        summary(&self.apply(&Command::Define { canonical_json, hash }))
     }
 }
 
@@ -127,7 +127,7 @@ pub(crate) fn propose(line: &str) -> Command {
 }
 
 /// Formats a reply as one line for assertions.
-pub(crate) fn told(reply: &Reply) -> String {
+pub(crate) fn summary(reply: &Reply) -> String {
     match reply {
         Reply::Defined(defined) => {
             let outcome = match &defined.outcome {
@@ -173,7 +173,7 @@ pub(crate) fn told(reply: &Reply) -> String {
             format!("{moved} in version {version}, {failed} not{why}")
         }
         Reply::Transacted(Transacted { replies, failed, .. }) => {
-            let replies = replies.iter().map(told).collect::<Vec<_>>().join("; ");
+            let replies = replies.iter().map(summary).collect::<Vec<_>>().join("; ");
             failed.map_or(replies.clone(), |failed| format!("step {failed}: {replies}"))
         }
         Reply::Deleted(deleted) => format!("deleted {} {} r{}", deleted.id, deleted.state, deleted.revision),
@@ -186,7 +186,7 @@ pub(crate) fn told(reply: &Reply) -> String {
     }
 }
 
-pub(crate) fn through_codec<T: Codec + PartialEq + std::fmt::Debug>(value: &T) -> T {
+pub(crate) fn round_trip<T: Codec + PartialEq + std::fmt::Debug>(value: &T) -> T {
     let mut bytes = Vec::new();
     value.encode(&mut bytes);
     let back = T::decode(&Bytes::from(bytes)).unwrap();

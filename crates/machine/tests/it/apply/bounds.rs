@@ -3,7 +3,7 @@
 use quorate_machine::{Command, Limits, TakeCommand};
 
 use crate::contexts::{MINUTE_MS, ORDER, create, delete, driver};
-use crate::support::{Driver, told};
+use crate::support::{Driver, summary};
 
 /// At the memory limit no new instance can be created, but existing instances can still finish.
 #[test]
@@ -66,9 +66,9 @@ fn a_command_stops_before_its_expressions_cost_too_much() {
         data: None,
         roles: None,
     };
-    assert!(told(&driver.apply(&Command::Take(take))).starts_with("cost_exceeded"));
-    driver.later_ms += 60 * MINUTE_MS;
-    let entries = driver.wakes();
+    assert!(summary(&driver.apply(&Command::Take(take))).starts_with("cost_exceeded"));
+    driver.clock_offset_ms += 60 * MINUTE_MS;
+    let entries = driver.fire_timeouts();
     assert!((9..40).contains(&entries), "100 timeouts took {entries} entries");
     assert_eq!(driver.registry.count("heavy").unwrap().states["Never"], 100);
 }

@@ -7,8 +7,8 @@ use quorate_api::history::HistoryKind;
 use quorate_machine::{Command, Filter, Limits, Registry, Reply, TakeCommand};
 use quorate_replica::state_machine::StateMachine;
 
-use crate::snapshot::bytes_of;
-use crate::support::{Driver, told};
+use crate::snapshot::snapshot_bytes;
+use crate::support::{Driver, summary};
 
 /// The example machine `order` from docs/machines.md.
 pub(crate) const ORDER: &str = include_str!("order.toml");
@@ -22,11 +22,11 @@ pub(crate) fn driver() -> Driver {
 
 pub(crate) fn create(driver: &mut Driver, id: &str, context: &str) -> String {
     let (machine, id, context) = ("order".to_owned(), id.to_owned(), Some(context.to_owned()));
-    told(&driver.apply(&Command::Create { machine, id, context }))
+    summary(&driver.apply(&Command::Create { machine, id, context }))
 }
 
 /// Returns the state and the context of an `order` instance, and the minutes between its last transition and the expiry of its timeout.
-pub(crate) fn look(driver: &Driver, id: &str) -> (String, String, Option<u64>) {
+pub(crate) fn inspect(driver: &Driver, id: &str) -> (String, String, Option<u64>) {
     let instance = driver.registry.instance("order", id).unwrap();
     let context = serde_json::Value::Object(instance.context).to_string();
     let left = instance.deadline_ms.map(|at_ms| (at_ms - instance.changed_ms) / MINUTE_MS);
@@ -38,7 +38,7 @@ fn an_order_is_paid_packed_and_shipped() {
     let mut driver = driver();
     assert_eq!(create(&mut driver, "1", r#"{"customer":"c1","amount":30}"#), "created order/1 New r1");
     assert_eq!(
-        look(&driver, "1"),
+        inspect(&driver, "1"),
         ("New".into(), r#"{"amount":30,"attempts":0,"customer":"c1"}"#.into(), Some(15))
     );
     for (line, expected) in [
@@ -65,7 +65,7 @@ fn an_order_is_paid_packed_and_shipped() {
         assert_eq!(driver.line(line), expected);
     }
     assert_eq!(
-        look(&driver, "1"),
+        inspect(&driver, "1"),
         ("Shipped".into(), r#"{"amount":31,"attempts":0,"customer":"c1"}"#.into(), None)
     );
 }
@@ -95,12 +95,12 @@ fn an_expired_order_cannot_be_paid_even_if_its_timer_has_not_fired() {
     let mut driver = driver();
     create(&mut driver, "1", r#"{"customer":"c1"}"#);
     create(&mut driver, "2", r#"{"customer":"c1"}"#);
-    driver.later_ms += 15 * MINUTE_MS;
+    driver.clock_offset_ms += 15 * MINUTE_MS;
     let refused = "no_transition";
     assert!(driver.line(r#"propose order/1 pay data={"amount":5}"#).starts_with("final"), "{refused}");
-    assert_eq!(look(&driver, "1").0, "Expired");
-    assert_eq!((look(&driver, "2").0, driver.wakes()), ("New".into(), 1));
-    assert_eq!((look(&driver, "2").0, driver.wakes()), ("Expired".into(), 0));
+    assert_eq!(inspect(&driver, "1").0, "Expired");
+    assert_eq!((inspect(&driver, "2").0, driver.fire_timeouts()), ("New".into(), 1));
+    assert_eq!((inspect(&driver, "2").0, driver.fire_timeouts()), ("Expired".into(), 0));
     let history = driver.registry.history("order", "2", None, 10).unwrap();
     let last = &history.records.last().unwrap().what;
     assert_eq!(*last, HistoryKind::TimedOut { from: "New".into(), to: "Expired".into() });
@@ -113,16 +113,16 @@ fn a_heartbeat_restarts_the_timeout_and_without_one_the_work_is_tried_again() {
     driver.line(r#"propose order/1 pay data={"amount":5}"#);
     for attempt in 1..=4 {
         assert_eq!(driver.line("propose order/1 pack").split(' ').nth(2), Some("Packing"));
-        driver.later_ms += 20 * MINUTE_MS;
+        driver.clock_offset_ms += 20 * MINUTE_MS;
         assert_eq!(
-            (driver.wakes(), driver.line("propose order/1 progress").split(' ').nth(2)),
+            (driver.fire_timeouts(), driver.line("propose order/1 progress").split(' ').nth(2)),
             (0, Some("Packing"))
         );
-        driver.later_ms += 20 * MINUTE_MS;
-        assert_eq!(driver.wakes(), 0, "the heartbeat counts");
-        driver.later_ms += 10 * MINUTE_MS;
-        assert_eq!(driver.wakes(), 1);
-        assert_eq!(look(&driver, "1").0, if attempt < 4 { "Paid" } else { "Stuck" });
+        driver.clock_offset_ms += 20 * MINUTE_MS;
+        assert_eq!(driver.fire_timeouts(), 0, "the heartbeat counts");
+        driver.clock_offset_ms += 10 * MINUTE_MS;
+        assert_eq!(driver.fire_timeouts(), 1);
+        assert_eq!(inspect(&driver, "1").0, if attempt < 4 { "Paid" } else { "Stuck" });
     }
 }
 
@@ -135,7 +135,7 @@ fn a_transition_for_a_role_is_refused_to_callers_without_it() {
             unreachable!()
         };
         proposal.roles = roles.map(|roles| roles.iter().map(|role| (*role).to_owned()).collect());
-        told(&driver.apply(&Command::Propose(proposal)))
+        summary(&driver.apply(&Command::Propose(proposal)))
     };
     let refused = "forbidden: event \"cancel\" needs one of the roles support [New r1]";
     assert_eq!(cancel(Some(&[])), refused);
@@ -144,7 +144,7 @@ fn a_transition_for_a_role_is_refused_to_callers_without_it() {
 }
 
 fn take(driver: &mut Driver, state: &str, event: &str, condition: Option<&str>) -> String {
-    told(&driver.apply(&Command::Take(TakeCommand {
+    summary(&driver.apply(&Command::Take(TakeCommand {
         machine: "order".to_owned(),
         state: state.to_owned(),
         event: event.to_owned(),
@@ -155,7 +155,7 @@ fn take(driver: &mut Driver, state: &str, event: &str, condition: Option<&str>) 
 }
 
 pub(crate) fn delete(driver: &mut Driver, id: &str, force: bool) -> String {
-    told(&driver.apply(&Command::Delete { machine: "order".to_owned(), id: id.to_owned(), force }))
+    summary(&driver.apply(&Command::Delete { machine: "order".to_owned(), id: id.to_owned(), force }))
 }
 
 #[test]
@@ -190,7 +190,7 @@ fn a_worker_takes_the_oldest_instance_for_which_its_event_is_possible() {
         assert_eq!(take(&mut driver, state, event, condition), expected);
     }
     // Advance the clock until the orders in the state `Packing` time out. The next `Take` command must not get any of them.
-    driver.later_ms += 30 * MINUTE_MS;
+    driver.clock_offset_ms += 30 * MINUTE_MS;
     assert_eq!(take(&mut driver, "Packing", "ship", None), "nothing");
     assert_eq!(driver.registry.count("order").unwrap().states["Paid"], 3);
 }
@@ -237,10 +237,10 @@ fn an_instance_is_deleted_in_a_final_state_by_force_or_when_its_time_is_over() {
     assert_eq!(driver.define(&kept), "order 2: new");
     create(&mut driver, "2", r#"{"customer":"c1"}"#);
     driver.line("propose order/2 cancel");
-    driver.later_ms += 90 * 24 * 60 * MINUTE_MS - 5_000;
-    assert_eq!((driver.wakes(), driver.registry.count("order").unwrap().total), (0, 1));
-    driver.later_ms += 5_000;
-    assert_eq!((driver.wakes(), driver.registry.count("order").unwrap().total), (1, 0));
+    driver.clock_offset_ms += 90 * 24 * 60 * MINUTE_MS - 5_000;
+    assert_eq!((driver.fire_timeouts(), driver.registry.count("order").unwrap().total), (0, 1));
+    driver.clock_offset_ms += 5_000;
+    assert_eq!((driver.fire_timeouts(), driver.registry.count("order").unwrap().total), (1, 0));
     assert_eq!(driver.registry.wake_at_ms(), None);
 }
 
@@ -274,7 +274,7 @@ fn shop() -> Driver {
 
 fn enter(driver: &mut Driver, id: &str, customer: &str) -> String {
     let context = Some(format!(r#"{{"customer":"{customer}"}}"#));
-    told(&driver.apply(&Command::Create { machine: "shop".to_owned(), id: id.to_owned(), context }))
+    summary(&driver.apply(&Command::Create { machine: "shop".to_owned(), id: id.to_owned(), context }))
 }
 
 #[test]
@@ -290,7 +290,7 @@ fn a_state_takes_no_more_instances_than_its_limit() {
     assert_eq!(driver.line("propose shop/1 pack"), "Waiting -pack-> Packing r2");
     assert_eq!(driver.line("propose shop/2 pack"), full);
     // Restoring a snapshot must rebuild the number of instances in each state, so that a full state still refuses more instances.
-    let bytes = bytes_of(&driver.registry);
+    let bytes = snapshot_bytes(&driver.registry);
     driver.registry.restore(&mut &bytes[..]).unwrap();
     assert_eq!(driver.line("propose shop/2 pack"), full);
     assert_eq!(
@@ -301,8 +301,8 @@ fn a_state_takes_no_more_instances_than_its_limit() {
     assert_eq!(driver.line("propose shop/2 pack"), "Waiting -pack-> Packing r2");
     assert!(driver.line("propose shop/2 move").starts_with("limit_reached"));
     enter(&mut driver, "3", "c3");
-    driver.later_ms += 10 * MINUTE_MS;
-    driver.wakes();
+    driver.clock_offset_ms += 10 * MINUTE_MS;
+    driver.fire_timeouts();
     let states = driver.registry.count("shop").unwrap().states;
     assert_eq!((states["Waiting"], states["Lost"]), (2, 1), "a timeout goes where there is room");
 }
@@ -317,25 +317,25 @@ fn a_transaction_happens_as_a_whole_or_not_at_all() {
     };
     let go = |line: &str| crate::support::propose(&format!("shop/{line}"));
     fn transact(driver: &mut Driver, steps: Vec<Command>) -> String {
-        told(&driver.apply(&Command::Transact(steps)))
+        summary(&driver.apply(&Command::Transact(steps)))
     }
-    let before = bytes_of(&driver.registry);
+    let before = snapshot_bytes(&driver.registry);
     assert_eq!(
         transact(&mut driver, vec![create("1"), go("1 pack"), create("2"), go("2 pack")]),
         "step 3: limit_reached: state \"Packing\" has its limit of 1 instance for \"c1\" [Waiting r1]"
     );
     assert!(transact(&mut driver, vec![]).starts_with("payload_invalid"));
-    assert!(bytes_of(&driver.registry) == before && driver.registry.wake_at_ms().is_none());
+    assert!(snapshot_bytes(&driver.registry) == before && driver.registry.wake_at_ms().is_none());
     assert_eq!(
         transact(&mut driver, vec![create("1"), go("1 pack"), go("1 ship"), create("2"), go("2 pack")]),
         "created shop/1 Waiting r1; Waiting -pack-> Packing r2; Packing -ship-> Shipped r3; created shop/2 Waiting r1; \
          Waiting -pack-> Packing r2"
     );
-    let (before, next_ms) = (bytes_of(&driver.registry), driver.registry.wake_at_ms());
+    let (before, next_ms) = (snapshot_bytes(&driver.registry), driver.registry.wake_at_ms());
     assert!(
         transact(&mut driver, vec![go("2 ship"), create("3"), go("1 ship")]).starts_with("step 2: final")
     );
-    assert!(bytes_of(&driver.registry) == before && driver.registry.wake_at_ms() == next_ms);
+    assert!(snapshot_bytes(&driver.registry) == before && driver.registry.wake_at_ms() == next_ms);
 }
 
 /// A simple reference model of one `order` instance, to compare with the registry.
@@ -405,7 +405,7 @@ proptest! {
         let mut models: BTreeMap<String, Model> = BTreeMap::new();
         for (what, id, number) in steps {
             let id = id.to_string();
-            driver.later_ms += number.unsigned_abs() * MINUTE_MS / 4;
+            driver.clock_offset_ms += number.unsigned_abs() * MINUTE_MS / 4;
             match what {
                 0 => {
                     let created = create(&mut driver, &id, &format!(r#"{{"customer":"c","amount":{number}}}"#));
@@ -421,15 +421,15 @@ proptest! {
                     }
                 }
                 1 => {
-                    driver.wakes();
+                    driver.fire_timeouts();
                     let now_ms = driver.now_ms();
                     models.values_mut().for_each(|model| model.time_out(now_ms));
                 }
                 2 => {
-                    let bytes = bytes_of(&driver.registry);
+                    let bytes = snapshot_bytes(&driver.registry);
                     driver.registry = Registry::new();
                     driver.registry.restore(&mut &bytes[..]).unwrap();
-                    prop_assert_eq!(bytes_of(&driver.registry), bytes);
+                    prop_assert_eq!(snapshot_bytes(&driver.registry), bytes);
                 }
                 3 => {
                     let taken = take(&mut driver, "Paid", "pack", None);
@@ -460,7 +460,7 @@ proptest! {
                     let reply = driver.reply(&format!(r#"propose order/{id} {event} data={{"amount":{number}}}"#));
                     let now_ms = driver.now_ms();
                     let possible = models.get_mut(&id).is_some_and(|model| model.fire(event, number, now_ms));
-                    prop_assert_eq!(matches!(reply, Reply::Committed(_)), possible, "{} {}", event, told(&reply));
+                    prop_assert_eq!(matches!(reply, Reply::Committed(_)), possible, "{} {}", event, summary(&reply));
                 }
             }
             for (id, model) in &models {

@@ -4,7 +4,7 @@
 use quorate_machine::{Command, Format, Limits, TakeCommand, parse};
 
 use crate::contexts::{MINUTE_MS, create, driver};
-use crate::support::{Driver, propose, told};
+use crate::support::{Driver, propose, summary};
 
 const PLAN: &str = r#"
 format = 1
@@ -45,8 +45,8 @@ fn take(machine: &str, state: &str, event: &str, roles: Option<Vec<String>>) -> 
 #[test]
 fn a_timeout_after_a_timeout_reads_the_new_context() {
     let mut driver = plan("{}");
-    driver.later_ms += 10 * MINUTE_MS;
-    driver.wakes();
+    driver.clock_offset_ms += 10 * MINUTE_MS;
+    driver.fire_timeouts();
     let now = driver.registry.instance("plan", "1").unwrap();
     assert_eq!((&*now.state, now.deadline_ms), ("B", Some(now.since_ms + 20 * MINUTE_MS)));
 }
@@ -55,7 +55,7 @@ fn a_timeout_after_a_timeout_reads_the_new_context() {
 fn force_works_even_if_the_timeout_has_no_value() {
     let mut driver = plan("{}");
     assert_eq!(driver.line("propose plan/1 !D"), "A -(force)-> D r2");
-    driver.wakes();
+    driver.fire_timeouts();
     assert_eq!(driver.registry.instance("plan", "1").unwrap().state, "C", "it does not stay for ever");
 }
 
@@ -67,16 +67,16 @@ fn a_take_needs_the_role_of_its_event() {
         let roles = roles.iter().map(|role| (*role).to_owned()).collect();
         Command::Take(take("order", "New", "cancel", Some(roles)))
     };
-    let refused = told(&driver.apply(&cancel(&["proposer"])));
+    let refused = summary(&driver.apply(&cancel(&["proposer"])));
     assert_eq!(refused, "forbidden: event \"cancel\" needs one of the roles support");
-    assert!(told(&driver.apply(&cancel(&["support"]))).starts_with("took 1"));
+    assert!(summary(&driver.apply(&cancel(&["support"]))).starts_with("took 1"));
 }
 
 #[test]
 fn the_steps_of_a_transaction_share_one_limit_of_cost() {
     let mut driver = plan(&serde_json::json!({ "l": vec![7; 4_000] }).to_string());
     assert_eq!(driver.line("propose plan/1 look"), "A -look-> A r2");
-    let answer = told(&driver.apply(&Command::Transact(vec![propose("plan/1 look"); 60])));
+    let answer = summary(&driver.apply(&Command::Transact(vec![propose("plan/1 look"); 60])));
     assert!(answer.contains(": cost_exceeded"), "{answer}");
 }
 
@@ -86,9 +86,9 @@ fn a_migration_into_a_final_state_starts_its_retention_and_keeps_the_age() {
     let before = driver.registry.instance("plan", "1").unwrap();
     let next = "format = 1\nmachine = \"plan\"\nversion = 2\ninitial = \"N\"\n[states.N]\non.end = \"A\"\n[states.A]\ntype = \"final\"\nretain = \"90d\"\n";
     assert_eq!(driver.define(next), "plan 2: new");
-    driver.later_ms += MINUTE_MS;
+    driver.clock_offset_ms += MINUTE_MS;
     let machine = "plan".to_owned();
-    assert_eq!(told(&driver.apply(&Command::Migrate { machine, after: None })), "1 in version 2, 0 not");
+    assert_eq!(summary(&driver.apply(&Command::Migrate { machine, after: None })), "1 in version 2, 0 not");
     let now = driver.registry.instance("plan", "1").unwrap();
     let kept = now.deadline_ms == Some(now.changed_ms + 90 * 24 * 60 * MINUTE_MS);
     assert_eq!((kept, now.since_ms == before.since_ms), (true, true));
@@ -100,7 +100,7 @@ fn a_waiting_take_sees_what_its_actor_could_take() {
     driver.actor = Some("ann".to_owned());
     let wanted = take("plan", "A", "mine", None);
     let seen = driver.registry.would_take(&wanted, Some("ann"), driver.now_ms());
-    let took = told(&driver.apply(&Command::Take(wanted)));
+    let took = summary(&driver.apply(&Command::Take(wanted)));
     assert!(seen && took.starts_with("took 1"), "would_take: {seen}, but: {took}");
 }
 
@@ -110,7 +110,7 @@ fn a_take_tells_the_worker_its_mistake() {
     create(&mut driver, "1", r#"{"customer":"c1","amount":30}"#);
     let mut pay = |data: Option<&str>| {
         let data = data.map(str::to_owned);
-        told(&driver.apply(&Command::Take(TakeCommand { data, ..take("order", "New", "pay", None) })))
+        summary(&driver.apply(&Command::Take(TakeCommand { data, ..take("order", "New", "pay", None) })))
     };
     assert!(pay(None).starts_with("payload_invalid"));
     assert_eq!(pay(Some(r#"{"amount":5}"#)), "nothing");
@@ -128,7 +128,7 @@ fn a_take_that_costs_too_much_does_not_say_that_there_is_nothing() {
     let condition = Some("99 in ctx.l".to_owned());
     let wanted = TakeCommand { condition, ..take("plan", "A", "look", None) };
     assert!(driver.registry.would_take(&wanted, None, driver.now_ms()), "a waiting call must ask");
-    assert!(told(&driver.apply(&Command::Take(wanted))).starts_with("cost_exceeded"));
+    assert!(summary(&driver.apply(&Command::Take(wanted))).starts_with("cost_exceeded"));
 }
 
 /// Regression test: replies to `Take` contained contexts of any size.
@@ -137,7 +137,7 @@ fn a_take_that_costs_too_much_does_not_say_that_there_is_nothing() {
 fn the_reply_to_a_take_has_no_large_context() {
     let mut driver = plan(&serde_json::json!({ "l": vec![7; 3_000] }).to_string());
     assert_eq!(
-        told(&driver.apply(&Command::Take(take("plan", "A", "look", None)))),
+        summary(&driver.apply(&Command::Take(take("plan", "A", "look", None)))),
         "took 1: A -look-> A r2 large"
     );
 }
@@ -168,7 +168,8 @@ fn the_rules_of_a_migration_are_for_the_version_that_they_name() {
     driver.define(&version(2, rules));
     driver.line("create bill/2");
     driver.define(&version(3, rules));
-    let mut migrate = || told(&driver.apply(&Command::Migrate { machine: "bill".to_owned(), after: None }));
+    let mut migrate =
+        || summary(&driver.apply(&Command::Migrate { machine: "bill".to_owned(), after: None }));
     assert_eq!(migrate(), "2 in version 3, 0 not");
     let n = |driver: &Driver, id: &str| driver.registry.instance("bill", id).unwrap().context["n"].clone();
     assert_eq!((n(&driver, "1"), n(&driver, "2")), (300.into(), 3.into()));

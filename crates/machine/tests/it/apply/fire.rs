@@ -2,7 +2,7 @@
 
 use quorate_api::outcome::RejectionCode;
 use quorate_api::proposal::Expect;
-use quorate_machine::{Decision, Definition, Meter, Payload, StateId, Subject, Trigger, fire};
+use quorate_machine::{Decision, Definition, EvalContext, Meter, Payload, StateId, Trigger, fire};
 
 use crate::support::definition;
 
@@ -31,20 +31,20 @@ fn check(state: &str, trigger: &str, expect: (Option<u64>, Option<&str>), expect
         None => Trigger::Event(trigger.to_owned()),
     };
     let expect = Expect { revision: expect.0, state: expect.1.map(str::to_owned) };
-    let told = match fire(
+    let summary = match fire(
         &definition,
-        &Subject::at(state, 7, &Meter::default()),
+        &EvalContext::at(state, 7, &Meter::default()),
         &trigger,
         &Payload::new(None),
         &expect,
     ) {
-        Decision::Go { event, step } => {
+        Decision::Transition { event, change: step } => {
             format!("-{}-> {}", event_name(&definition, event.unwrap()), definition.state_name(step.to))
         }
         Decision::Ignore { event } => format!("ignores {}", event_name(&definition, event)),
         Decision::Reject { reason } => format!("{}: {}", reason.code().as_str(), reason.detail()),
     };
-    assert_eq!(told, expected);
+    assert_eq!(summary, expected);
 }
 
 fn event_name(definition: &Definition, event: u16) -> &str {
@@ -141,12 +141,12 @@ fn decide<'a>(
     let state: StateId = definition.state(state).unwrap();
     match fire(
         definition,
-        &Subject::at(state, 1, &Meter::default()),
+        &EvalContext::at(state, 1, &Meter::default()),
         trigger,
         &Payload::new(None),
         &Expect::default(),
     ) {
-        Decision::Go { event, step } => {
+        Decision::Transition { event, change: step } => {
             Ok(Some((event_name(definition, event.unwrap()), definition.state_name(step.to))))
         }
         Decision::Ignore { .. } => Ok(None),

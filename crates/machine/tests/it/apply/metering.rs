@@ -7,7 +7,7 @@ use quorate_machine::{Command, Limits, Migrated, Reply, TakeCommand};
 use serde_json::json;
 
 use crate::contexts::MINUTE_MS;
-use crate::support::{Driver, propose, told};
+use crate::support::{Driver, propose, summary};
 
 const MIB: u64 = 1 << 20;
 
@@ -29,7 +29,7 @@ fn create(driver: &mut Driver, ids: std::ops::Range<u64>) {
 /// Applies a command. Returns its reply as text, and the number of bytes that were allocated meanwhile.
 fn measure(driver: &mut Driver, command: &Command) -> (String, u64) {
     let mut reply = String::new();
-    let counted = allocation_counter::measure(|| reply = told(&driver.apply(command)));
+    let counted = allocation_counter::measure(|| reply = summary(&driver.apply(command)));
     (reply, counted.bytes_total)
 }
 
@@ -116,7 +116,7 @@ fn the_largest_ordinary_transaction_fits_the_budget() {
     // A full history makes the copy for the rollback as expensive as it gets.
     (0..1_000).for_each(|_| drop(driver.line(r#"propose m/0 e0000 data={"l":[1]}"#)));
     let steps = vec![propose(&format!("m/0 e0000 data={}", numbers())); 128];
-    let reply = told(&driver.apply(&Command::Transact(steps)));
+    let reply = summary(&driver.apply(&Command::Transact(steps)));
     assert!(reply.ends_with("A -e0000-> A r1129"), "{reply}");
 }
 
@@ -142,8 +142,8 @@ fn large_instances_make_batches_of_timeouts_and_migrations_smaller() {
     );
     let mut driver = machine(&body);
     create(&mut driver, 0..500);
-    driver.later_ms += 24 * 60 * MINUTE_MS;
-    assert!(driver.wakes() > 1, "one entry handled all timeouts");
+    driver.clock_offset_ms += 24 * 60 * MINUTE_MS;
+    assert!(driver.fire_timeouts() > 1, "one entry handled all timeouts");
     assert_eq!(driver.registry.count("m").unwrap().states["B"], 500);
 
     define(&mut driver, 2, &body);

@@ -4,9 +4,9 @@ use quorate_api::history::HistoryKind;
 use quorate_machine::{Command, Registry};
 use quorate_replica::state_machine::StateMachine;
 
-use crate::contexts::{MINUTE_MS, ORDER, create, delete, driver, look};
-use crate::snapshot::bytes_of;
-use crate::support::{Driver, told};
+use crate::contexts::{MINUTE_MS, ORDER, create, delete, driver, inspect};
+use crate::snapshot::snapshot_bytes;
+use crate::support::{Driver, summary};
 
 /// Version 3 of the machine `order`, which renames a state and replaces the field `amount` with `cents`.
 const NEXT: &str = r#"
@@ -37,7 +37,7 @@ assign.cents = "ctx.amount * 100"
 "#;
 
 fn migrate(driver: &mut Driver) -> String {
-    told(&driver.apply(&Command::Migrate { machine: "order".to_owned(), after: None }))
+    summary(&driver.apply(&Command::Migrate { machine: "order".to_owned(), after: None }))
 }
 
 #[test]
@@ -47,14 +47,14 @@ fn instances_of_older_versions_move_to_the_newest_one() {
         create(&mut driver, id, r#"{"customer":"c1","amount":30}"#);
     }
     driver.line("propose order/2 cancel");
-    driver.later_ms += 5 * MINUTE_MS;
+    driver.clock_offset_ms += 5 * MINUTE_MS;
     let since_ms = driver.registry.instance("order", "1").unwrap().since_ms;
     let without =
         NEXT.replace("assign.cents = \"ctx.amount * 100\"", "").replace("version = 3", "version = 2");
     assert_eq!(driver.define(&without), "order 2: new");
     let rows = driver.registry.migration("order", 0).unwrap().rows;
-    let told: Vec<_> = rows.iter().map(|row| (&*row.state, row.instances, row.to.as_deref())).collect();
-    assert_eq!(told, [("Cancelled", 1, None), ("New", 2, None)]);
+    let summary: Vec<_> = rows.iter().map(|row| (&*row.state, row.instances, row.to.as_deref())).collect();
+    assert_eq!(summary, [("Cancelled", 1, None), ("New", 2, None)]);
     assert_eq!(rows[0].error.as_deref(), Some("version 2 has the new field \"cents\" without a value"));
     assert_eq!(
         migrate(&mut driver),
@@ -62,9 +62,9 @@ fn instances_of_older_versions_move_to_the_newest_one() {
     );
     // Version 3 has `migrate.from = 1`, so instances of version 1 skip version 2.
     assert_eq!(driver.define(NEXT), "order 3: new");
-    let told = driver.registry.migration("order", 0).unwrap().rows;
+    let summary = driver.registry.migration("order", 0).unwrap().rows;
     assert_eq!(
-        told.iter().map(|row| row.to.as_deref()).collect::<Vec<_>>(),
+        summary.iter().map(|row| row.to.as_deref()).collect::<Vec<_>>(),
         [Some("Cancelled"), Some("Open")]
     );
     assert_eq!(migrate(&mut driver), "3 in version 3, 0 not");
@@ -78,9 +78,9 @@ fn instances_of_older_versions_move_to_the_newest_one() {
         (migrate(&mut driver), driver.registry.migration("order", 0).unwrap().rows.len()),
         ("0 in version 3, 0 not".to_owned(), 0)
     );
-    let bytes = bytes_of(&driver.registry);
+    let bytes = snapshot_bytes(&driver.registry);
     driver.registry.restore(&mut &bytes[..]).unwrap();
-    assert_eq!(bytes_of(&driver.registry), bytes);
+    assert_eq!(snapshot_bytes(&driver.registry), bytes);
 }
 
 #[test]
@@ -89,7 +89,7 @@ fn an_operator_sets_a_state_by_force() {
     create(&mut driver, "1", r#"{"customer":"c1"}"#);
     driver.line("propose order/1 cancel");
     assert_eq!(driver.line("propose order/1 !Packing data={}"), "Cancelled -(force)-> Packing r3");
-    assert_eq!(look(&driver, "1").2, Some(30));
+    assert_eq!(inspect(&driver, "1").2, Some(30));
     assert!(driver.line("propose order/1 !Pakcing").contains("did you mean \"Packing\"?"));
     let history = driver.registry.history("order", "1", None, 10).unwrap();
     assert_eq!(
@@ -102,11 +102,11 @@ fn an_operator_sets_a_state_by_force() {
 fn a_machine_is_deleted_when_its_last_instance_is_gone() {
     let mut driver = driver();
     create(&mut driver, "1", r#"{"customer":"c1"}"#);
-    let mut drop = |machine: &str| told(&driver.apply(&Command::Drop { machine: machine.to_owned() }));
+    let mut drop = |machine: &str| summary(&driver.apply(&Command::Drop { machine: machine.to_owned() }));
     assert_eq!(drop("order"), "conflict: the machine has 1 instance");
     assert!(drop("lifecycle").starts_with("payload_invalid"));
     delete(&mut driver, "1", true);
-    let mut drop = |machine: &str| told(&driver.apply(&Command::Drop { machine: machine.to_owned() }));
+    let mut drop = |machine: &str| summary(&driver.apply(&Command::Drop { machine: machine.to_owned() }));
     assert_eq!(
         (drop("order"), drop("order").as_str()),
         ("dropped".to_owned(), "machine_not_found: no machine is called \"order\"")
@@ -153,10 +153,10 @@ fn the_new_version_decides_how_long_a_running_timer_lasts() {
         for (version, state) in (2..).zip(&versions[1..]) {
             timed(&mut driver, version, state);
             // The definition and the migration take one second each.
-            driver.later_ms += 10 * MINUTE_MS - 2_000;
-            let reply = told(&driver.apply(&Command::Migrate { machine: "t".to_owned(), after: None }));
+            driver.clock_offset_ms += 10 * MINUTE_MS - 2_000;
+            let reply = summary(&driver.apply(&Command::Migrate { machine: "t".to_owned(), after: None }));
             assert_eq!(reply, format!("1 in version {version}, 0 not"));
-            let bytes = bytes_of(&driver.registry);
+            let bytes = snapshot_bytes(&driver.registry);
             driver.registry.restore(&mut &bytes[..]).unwrap();
         }
         let expected_ms = expected.map(|minute| entered_ms + minute * MINUTE_MS);

@@ -4,7 +4,7 @@ use quorate_api::history::{HistoryKind, HistoryRecord};
 use quorate_machine::{Command, Filter, Limits, QueryError, Registry};
 use quorate_replica::state_machine::Codec;
 
-use crate::support::{Driver, definition, told};
+use crate::support::{Driver, definition, summary};
 
 /// Runs a script. Each line has a command and, after the arrow, the expected answer.
 fn check(driver: &mut Driver, script: &str) {
@@ -83,10 +83,10 @@ fn a_definition_that_is_not_what_its_hash_says_is_refused_at_apply() {
     let define =
         |canonical_json: &str, hash| Command::Define { canonical_json: canonical_json.to_owned(), hash };
     let changed = good.canonical_json().replace("Old", "New");
-    assert_eq!(told(&driver.apply(&define(&changed, good.hash()))), " 0: hash mismatch");
+    assert_eq!(summary(&driver.apply(&define(&changed, good.hash()))), " 0: hash mismatch");
     let written_otherwise = format!(" {}", good.canonical_json());
     let hash = quorate_machine::Hash(sha2_of(&written_otherwise));
-    assert_eq!(told(&driver.apply(&define(&written_otherwise, hash))), " 0: invalid");
+    assert_eq!(summary(&driver.apply(&define(&written_otherwise, hash))), " 0: invalid");
     assert_eq!(driver.registry.machines().len(), 1);
 }
 
@@ -115,15 +115,15 @@ fn an_instance_stays_with_its_version_and_counts_show_every_state() {
            create job/d => created job/d Init r1
            create job/e => limit_reached: the cluster has 4 instances, the limit is 4"#,
     );
-    let told = |registry: &Registry| {
+    let summary = |registry: &Registry| {
         let counts = registry.count("job").unwrap();
         let states: Vec<String> =
             counts.states.iter().map(|(state, count)| format!("{state} {count}")).collect();
         format!("v{} {}: {}", counts.version, counts.total, states.join(", "))
     };
-    assert_eq!(told(&driver.registry), "v2 4: Init 2, Old 1, Running 1");
+    assert_eq!(summary(&driver.registry), "v2 4: Init 2, Old 1, Running 1");
     check(&mut driver, "propose job/a back => Old -back-> Init r3");
-    assert_eq!(told(&driver.registry), "v2 4: Init 3, Running 1");
+    assert_eq!(summary(&driver.registry), "v2 4: Init 3, Running 1");
     let lifecycle = driver.registry.count("lifecycle").unwrap();
     assert_eq!(lifecycle.states.values().collect::<Vec<_>>(), [&0, &0, &0]);
 }
@@ -133,7 +133,7 @@ fn an_invalid_command_in_the_log_is_rejected() {
     let mut driver = Driver::new(Limits::default());
     let create = Command::Create { machine: "lifecycle".to_owned(), id: "a\nb".to_owned(), context: None };
     assert_eq!(
-        told(&driver.apply(&create)),
+        summary(&driver.apply(&create)),
         "payload_invalid: the command is invalid: it was not checked before it was proposed"
     );
     check(
@@ -294,7 +294,7 @@ fn a_reply_contains_no_text_of_a_message() {
         "create lifecycle/7",
     ] {
         let reply = driver.reply(line);
-        let (mut bytes, words) = (Vec::new(), told(&reply));
+        let (mut bytes, words) = (Vec::new(), summary(&reply));
         reply.encode(&mut bytes);
         let text = String::from_utf8_lossy(&bytes);
         for word in ["no ", "not ", "did you", "expected", "handle", "already_exists", "checked"] {

@@ -9,8 +9,8 @@ use quorate_replica::request::RequestId;
 use quorate_replica::state_machine::StateMachine;
 use ring::signature::{Ed25519KeyPair, KeyPair};
 
-use crate::snapshot::bytes_of;
-use crate::support::{Driver, told};
+use crate::snapshot::snapshot_bytes;
+use crate::support::{Driver, summary};
 
 const INSTANCE: &str = "create lifecycle/7";
 
@@ -55,12 +55,12 @@ fn apply(driver: &mut Driver, signed: &SignedProposal) -> String {
     driver.request_id = signed.parse().ok().map(|statement| statement.request_id());
     let reply = driver.apply(&Command::Signed(signed.clone()));
     driver.request_id = None;
-    told(&reply)
+    summary(&reply)
 }
 
 fn change_key(driver: &mut Driver, name: &str, key: Option<u8>) -> String {
     let key = key.map(|seed| PublicKey { bytes: public(seed), cluster: "c1".to_owned() });
-    told(&driver.apply(&Command::Access(AccessChange::Key { name: name.to_owned(), key })))
+    summary(&driver.apply(&Command::Access(AccessChange::Key { name: name.to_owned(), key })))
 }
 
 /// A registry with two principals: `ann` may propose to `lifecycle` and signs with key 1; `bob` is a reader and signs with key 2.
@@ -87,7 +87,7 @@ fn the_request_id_of_a_signed_proposal_never_changes() {
 #[test]
 fn a_manipulated_proposal_changes_nothing_when_it_is_applied() {
     let mut driver = cluster();
-    let before = bytes_of(&driver.registry);
+    let before = snapshot_bytes(&driver.registry);
     let good = sign(&start(), 1);
     // Tamper with each field of the signed text in turn. The registry must reject every changed proposal.
     for (from, to) in [
@@ -106,9 +106,9 @@ fn a_manipulated_proposal_changes_nothing_when_it_is_applied() {
     ] {
         let signed = SignedProposal { text: good.text.replacen(from, to, 1), ..good.clone() };
         assert_ne!(signed, good, "{from}");
-        let told = apply(&mut driver, &signed);
-        let refused = told.contains("does not fit the text") || told.starts_with("payload_invalid");
-        assert!(refused, "{from} -> {to}: {told}");
+        let summary = apply(&mut driver, &signed);
+        let refused = summary.contains("does not fit the text") || summary.starts_with("payload_invalid");
+        assert!(refused, "{from} -> {to}: {summary}");
     }
     // Even without tampering, a signed proposal must be rejected if its key, cluster, signer, expiry or format is wrong.
     let with = |change: &dyn Fn(&mut SignedText), seed| {
@@ -127,15 +127,15 @@ fn a_manipulated_proposal_changes_nothing_when_it_is_applied() {
         (with(&|text| text.key = String::new(), 1), "payload_invalid"),
         (with(&|text| text.proposal.to = Some("Running".to_owned()), 1), "payload_invalid"),
     ] {
-        let told = apply(&mut driver, &signed);
-        assert!(told.contains(why), "{told}, expected: {why}");
+        let summary = apply(&mut driver, &signed);
+        assert!(summary.contains(why), "{summary}, expected: {why}");
     }
     for request_id in [None, Some(RequestId::Key("k1".into()))] {
         driver.request_id = request_id;
-        let told = told(&driver.apply(&Command::Signed(good.clone())));
-        assert!(told.contains("request id is not the signed one"), "{told}");
+        let summary = summary(&driver.apply(&Command::Signed(good.clone())));
+        assert!(summary.contains("request id is not the signed one"), "{summary}");
     }
-    assert!(bytes_of(&driver.registry) == before, "no refused proposal is in the state");
+    assert!(snapshot_bytes(&driver.registry) == before, "no refused proposal is in the state");
     assert_eq!(apply(&mut driver, &good), "Init -start-> Running r2");
 }
 
@@ -161,11 +161,11 @@ fn the_history_proves_a_transition_after_a_restart_and_without_the_key() {
     assert_eq!(change_key(&mut driver, "cat", Some(3)), "Unknown");
     let signed = sign(&start(), 1);
     apply(&mut driver, &signed);
-    let bytes = bytes_of(&driver.registry);
+    let bytes = snapshot_bytes(&driver.registry);
     let mut restored = Registry::new();
     restored.restore(&mut &bytes[..]).unwrap();
     assert_eq!(restored.principals(), driver.registry.principals());
-    assert!(bytes_of(&restored) == bytes);
+    assert!(snapshot_bytes(&restored) == bytes);
 
     driver.registry = restored;
     assert_eq!(change_key(&mut driver, "ann", None), "Done");

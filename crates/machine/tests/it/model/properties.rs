@@ -7,7 +7,7 @@ use quorate_api::history::HistoryKind;
 use quorate_machine::{Filter, Limits, Registry};
 use quorate_replica::state_machine::StateMachine;
 
-use crate::snapshot::bytes_of;
+use crate::snapshot::snapshot_bytes;
 use crate::support::Driver;
 
 const STATES: &str = "[states.A]\non.go = \"B\"\non.stay = \"A\"\n[states.B]\non.back = \"A\"\non.stay = \"ignore\"\non.end = \"C\"\n\
@@ -24,7 +24,7 @@ fn limits() -> Limits {
 }
 
 fn line(verb: u8, id: u8, rest: u8) -> String {
-    let wishes = [
+    let triggers = [
         "go",
         "stay",
         "back",
@@ -38,7 +38,7 @@ fn line(verb: u8, id: u8, rest: u8) -> String {
         "back state=B",
         "stay data={\"a\":1}",
     ];
-    let trigger = wishes[usize::from(rest) % wishes.len()];
+    let trigger = triggers[usize::from(rest) % triggers.len()];
     match verb {
         0 => format!("create job/{id}"),
         1 => format!("create lifecycle/{id}"),
@@ -110,7 +110,7 @@ proptest! {
         for (place, (verb, id, rest)) in commands.into_iter().enumerate() {
             if place == restart {
                 // One of the nodes restarts from a snapshot.
-                let bytes = bytes_of(&other.registry);
+                let bytes = snapshot_bytes(&other.registry);
                 other.registry = Registry::with_limits(limits());
                 other.registry.restore(&mut &bytes[..]).unwrap();
             }
@@ -118,6 +118,6 @@ proptest! {
             prop_assert_eq!(one.line(&line), other.line(&line));
             check(&one.registry);
         }
-        prop_assert!(bytes_of(&one.registry) == bytes_of(&other.registry));
+        prop_assert!(snapshot_bytes(&one.registry) == snapshot_bytes(&other.registry));
     }
 }

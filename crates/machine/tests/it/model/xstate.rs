@@ -39,8 +39,8 @@ fn random_machines_and_events_lead_to_the_same_states_as_in_xstate() {
     let mut node = node.spawn().expect("Node.js runs");
     node.stdin.take().unwrap().write_all(lines.as_bytes()).unwrap();
     let output = node.wait_with_output().unwrap();
-    let told = String::from_utf8_lossy(&output.stdout);
-    assert_eq!(told.trim(), format!("{SEQUENCES} sequences"));
+    let summary = String::from_utf8_lossy(&output.stdout);
+    assert_eq!(summary.trim(), format!("{SEQUENCES} sequences"));
 }
 
 /// A small random number generator that gives the same numbers on every platform.

@@ -6,8 +6,8 @@ use quorate_machine::{Command, FeedEvent, Limits, QueryError, Registry, Reply, W
 use quorate_replica::state_machine::StateMachine;
 
 use crate::contexts::{MINUTE_MS, create, driver};
-use crate::snapshot::bytes_of;
-use crate::support::{Driver, propose, told};
+use crate::snapshot::snapshot_bytes;
+use crate::support::{Driver, propose, summary};
 
 /// Formats an event as a short line for assertions.
 fn text(event: &FeedEvent) -> String {
@@ -60,7 +60,7 @@ fn each_change_is_there_once_and_in_order() {
     let wrong = propose("order/1 ship2");
     driver.apply(&Command::Transact(vec![pay.clone(), wrong]));
     driver.apply(&Command::Transact(vec![pay, pack]));
-    driver.later_ms += 31 * MINUTE_MS;
+    driver.clock_offset_ms += 31 * MINUTE_MS;
     assert_eq!(driver.line("propose order/1 !Shipped"), "Paid -(force)-> Shipped r5");
     let delete = Command::Delete { machine: "order".into(), id: "1".into(), force: false };
     driver.apply(&delete);
@@ -96,8 +96,8 @@ fn old_events_make_room_and_a_restored_node_has_the_same_ones() {
         }
         if driver.index.is_multiple_of(5) {
             let mut restored = Registry::with_limits(limits.clone());
-            restored.restore(&mut &*bytes_of(&driver.registry)).unwrap();
-            assert_eq!(bytes_of(&restored), bytes_of(&driver.registry));
+            restored.restore(&mut &*snapshot_bytes(&driver.registry)).unwrap();
+            assert_eq!(snapshot_bytes(&restored), snapshot_bytes(&driver.registry));
             driver.registry = restored;
         }
     }
@@ -125,7 +125,7 @@ fn a_report_counts_only_until_an_operator_changes_the_webhook() {
     for id in ["a", "b", "c"] {
         driver.line(&format!("create lifecycle/{id}"));
     }
-    assert_eq!(told(&driver.apply(&webhook("http://one", None))), "Done");
+    assert_eq!(summary(&driver.apply(&webhook("http://one", None))), "Done");
     let at = |driver: &Driver| {
         let webhooks = driver.registry.webhooks();
         let webhook = webhooks.get("h").unwrap();
@@ -137,19 +137,19 @@ fn a_report_counts_only_until_an_operator_changes_the_webhook() {
         Command::Webhook { name: "h".into(), change: WebhookChange::Report { generation, place, error } }
     };
     driver.line("create lifecycle/d");
-    assert_eq!(told(&driver.apply(&report(4, 5, Some("no answer")))), "Done");
+    assert_eq!(summary(&driver.apply(&report(4, 5, Some("no answer")))), "Done");
     assert_eq!(at(&driver), (Place { index: 5, sub: 0 }, 4, Some("no answer".into())));
-    assert_eq!(told(&driver.apply(&webhook("http://one", Some(Place { index: 2, sub: 0 })))), "Done");
-    assert_eq!(told(&driver.apply(&report(4, 5, None))), "Unknown");
+    assert_eq!(summary(&driver.apply(&webhook("http://one", Some(Place { index: 2, sub: 0 })))), "Done");
+    assert_eq!(summary(&driver.apply(&report(4, 5, None))), "Unknown");
     assert_eq!(at(&driver), (Place { index: 2, sub: 0 }, 7, None), "the operator has moved it back");
     driver.apply(&report(7, 3, None));
     driver.apply(&report(7, 2, None));
     assert_eq!(at(&driver).0, Place { index: 3, sub: 0 }, "a delivery is never undone");
     let mut restored = Registry::new();
-    restored.restore(&mut &*bytes_of(&driver.registry)).unwrap();
+    restored.restore(&mut &*snapshot_bytes(&driver.registry)).unwrap();
     assert_eq!(restored.webhooks(), driver.registry.webhooks());
     let remove = Command::Webhook { name: "h".into(), change: WebhookChange::Remove };
-    assert_eq!([told(&driver.apply(&remove)), told(&driver.apply(&remove))], ["Done", "Unknown"]);
+    assert_eq!([summary(&driver.apply(&remove)), summary(&driver.apply(&remove))], ["Done", "Unknown"]);
     assert!(matches!(driver.apply(&remove), Reply::Table(_)));
 }
 
@@ -161,7 +161,7 @@ fn a_failed_transaction_takes_no_room_from_other_events() {
     let first = start(&driver.registry);
     for _ in 0..100 {
         let steps = ["lifecycle/a start", "lifecycle/a start"].map(propose).to_vec();
-        assert!(told(&driver.apply(&Command::Transact(steps))).starts_with("step 1"));
+        assert!(summary(&driver.apply(&Command::Transact(steps))).starts_with("step 1"));
     }
     assert_eq!(read(&driver.registry, first, &EventFilter::default()).len(), 1);
 }
@@ -199,7 +199,7 @@ fn a_feed_of_several_records_is_restored() {
         driver.line(&format!(r#"propose lifecycle/a {event} data={{"note":"{note}"}}"#));
     }
     let mut restored = Registry::new();
-    restored.restore(&mut &*bytes_of(&driver.registry)).unwrap();
+    restored.restore(&mut &*snapshot_bytes(&driver.registry)).unwrap();
     let [before, after] = [&driver.registry, &restored]
         .map(|registry| read(registry, start(registry), &EventFilter::default()));
     assert_eq!((before.len(), before), (151, after));
@@ -218,6 +218,6 @@ fn a_report_about_a_removed_webhook_does_not_count_for_a_new_one_with_its_name()
     let place = Place { index: 1, sub: 0 };
     driver.apply(&webhook("http://two", Some(place)));
     let change = WebhookChange::Report { generation: old, place: Place { index: 3, sub: 0 }, error: None };
-    assert_eq!(told(&driver.apply(&Command::Webhook { name: "h".into(), change })), "Unknown");
+    assert_eq!(summary(&driver.apply(&Command::Webhook { name: "h".into(), change })), "Unknown");
     assert_eq!(driver.registry.webhooks().get("h").unwrap().place, place);
 }

@@ -6,18 +6,18 @@ use quorate_machine::{
 };
 use quorate_replica::state_machine::StateMachine;
 
-use crate::snapshot::bytes_of;
-use crate::support::{Driver, told};
+use crate::snapshot::snapshot_bytes;
+use crate::support::{Driver, summary};
 
 /// Adds a principal with one role. If `token` is 0, the principal uses a certificate instead of a token.
 fn add(driver: &mut Driver, name: &str, token: u8, role: &str) -> String {
     let token = Some(Hash([token; 32])).filter(|_| token > 0);
     let principal = Principal { token, grants: vec![role.parse().unwrap()], key: None };
-    told(&driver.apply(&Command::Access(AccessChange::Add { name: name.to_owned(), principal })))
+    summary(&driver.apply(&Command::Access(AccessChange::Add { name: name.to_owned(), principal })))
 }
 
 fn revoke(driver: &mut Driver, name: &str) -> String {
-    told(&driver.apply(&Command::Access(AccessChange::Revoke { name: name.to_owned() })))
+    summary(&driver.apply(&Command::Access(AccessChange::Revoke { name: name.to_owned() })))
 }
 
 #[test]
@@ -43,7 +43,7 @@ fn a_principal_stays_as_it_was_added_until_it_is_revoked() {
 fn a_snapshot_has_the_principals() {
     let mut driver = Driver::new(Limits::default());
     revoke(&mut driver, "nobody"); // The first command starts the feed.
-    let old = bytes_of(&driver.registry);
+    let old = snapshot_bytes(&driver.registry);
     let mut restored = Registry::new();
     restored.restore(&mut &old[..]).unwrap();
     assert!(restored.principals().is_empty());
@@ -55,7 +55,7 @@ fn a_snapshot_has_the_principals() {
         let key = Some(PublicKey { bytes: [7; 32], cluster: "c".to_owned() });
         driver.apply(&Command::Access(AccessChange::Key { name: name.to_owned(), key }));
     }
-    let bytes = bytes_of(&driver.registry);
+    let bytes = snapshot_bytes(&driver.registry);
     assert_eq!(snapshot_totals(&bytes), Some((1, 0)));
     restored.restore(&mut &bytes[..]).unwrap();
     assert_eq!(restored.principals(), driver.registry.principals());
@@ -65,13 +65,13 @@ fn a_snapshot_has_the_principals() {
     for name in ["ann", "bob", "cat", "dan"] {
         assert_eq!(revoke(&mut driver, name), "Done");
     }
-    assert_eq!(bytes_of(&driver.registry), old);
+    assert_eq!(snapshot_bytes(&driver.registry), old);
 }
 
 /// A change by the holder of the certificate `caller`; `None` stands for a node.
 fn change_by(driver: &mut Driver, caller: Option<&str>, change: AccessChange) -> String {
     let requester = Requester { name: caller.map(str::to_owned), token: None, has_static_operator: false };
-    told(&driver.apply(&Command::AccessBy { change, requester }))
+    summary(&driver.apply(&Command::AccessBy { change, requester }))
 }
 
 /// Regression test: the server checked these rules before proposing, so concurrent requests passed them together.
@@ -107,7 +107,7 @@ fn no_order_of_changes_empties_the_table_or_lets_a_former_operator_act() {
     }
     let mut revoke_ann = |name: Option<&str>, token| {
         let requester = Requester { name: name.map(str::to_owned), token, has_static_operator: true };
-        told(&driver.apply(&Command::AccessBy { change: revoke("ann"), requester }))
+        summary(&driver.apply(&Command::AccessBy { change: revoke("ann"), requester }))
     };
     assert_eq!(revoke_ann(Some("ann"), Some(Hash([1; 32]))), "Forbidden", "an old token of the same name");
     assert_eq!(revoke_ann(None, None), "Done", "the settings name an operator");

@@ -32,7 +32,7 @@ fn full() -> Driver {
     driver
 }
 
-pub(crate) fn bytes_of(registry: &Registry) -> Vec<u8> {
+pub(crate) fn snapshot_bytes(registry: &Registry) -> Vec<u8> {
     let mut bytes = Vec::new();
     registry.snapshot(1)(&mut bytes).unwrap();
     bytes
@@ -40,24 +40,24 @@ pub(crate) fn bytes_of(registry: &Registry) -> Vec<u8> {
 
 /// Dumps all machines, definitions, counts, instances and histories as text, so that tests can compare two registries.
 fn everything(registry: &Registry) -> String {
-    let mut told = format!("{:?}\n", registry.machines());
+    let mut summary = format!("{:?}\n", registry.machines());
     for machine in registry.machines() {
-        told += &format!("{:?}\n", registry.count(&machine.machine));
+        summary += &format!("{:?}\n", registry.count(&machine.machine));
         for version in machine.versions {
-            told += &format!("{:?}\n", registry.definition(&machine.machine, Some(version)));
+            summary += &format!("{:?}\n", registry.definition(&machine.machine, Some(version)));
         }
         for row in registry.list(&machine.machine, &Filter::default(), 100, None).unwrap().0 {
-            told += &format!("{:?}\n", registry.instance(&machine.machine, &row.id));
-            told += &format!("{:?}\n", registry.history(&machine.machine, &row.id, None, 100));
+            summary += &format!("{:?}\n", registry.instance(&machine.machine, &row.id));
+            summary += &format!("{:?}\n", registry.history(&machine.machine, &row.id, None, 100));
         }
     }
-    told
+    summary
 }
 
 #[test]
 fn a_restored_registry_answers_and_goes_on_as_the_one_that_wrote_the_snapshot() {
     let mut one = full();
-    let bytes = bytes_of(&one.registry);
+    let bytes = snapshot_bytes(&one.registry);
     let mut other = Driver::new(Limits {
         max_rejections_per_instance: 2,
         max_transitions_per_instance: 5,
@@ -66,7 +66,7 @@ fn a_restored_registry_answers_and_goes_on_as_the_one_that_wrote_the_snapshot() 
     other.line("create lifecycle/gone");
     other.registry.restore(&mut &bytes[..]).unwrap();
     assert_eq!(everything(&other.registry), everything(&one.registry));
-    assert_eq!(bytes_of(&other.registry), bytes);
+    assert_eq!(snapshot_bytes(&other.registry), bytes);
     (other.index, other.actor) = (one.index, one.actor.clone());
     for line in [
         "create job/new",
@@ -83,29 +83,29 @@ fn a_restored_registry_answers_and_goes_on_as_the_one_that_wrote_the_snapshot() 
 #[test]
 fn a_snapshot_is_not_touched_by_what_is_applied_after_it() {
     let mut driver = full();
-    let before = bytes_of(&driver.registry);
+    let before = snapshot_bytes(&driver.registry);
     let snapshot = driver.registry.snapshot(1);
     driver.line("propose job/new back");
     driver.line("create job/later");
     let mut written = Vec::new();
     snapshot(&mut written).unwrap();
     assert!(written == before, "the detached copy shows the moment it was taken");
-    assert!(bytes_of(&driver.registry) != before);
+    assert!(snapshot_bytes(&driver.registry) != before);
 }
 
 #[test]
 fn the_last_bytes_tell_the_number_of_definitions_and_instances() {
-    let bytes = bytes_of(&full().registry);
+    let bytes = snapshot_bytes(&full().registry);
     assert_eq!(snapshot_totals(&bytes), Some((3, 3)));
     assert_eq!(snapshot_totals(&bytes[bytes.len() - 40..]), Some((3, 3)));
-    assert_eq!(snapshot_totals(&bytes_of(&Registry::new())), Some((1, 0)));
+    assert_eq!(snapshot_totals(&snapshot_bytes(&Registry::new())), Some((1, 0)));
     assert_eq!(snapshot_totals(&bytes[..bytes.len() - 1]), None);
     assert_eq!(snapshot_totals(b""), None);
 }
 
 #[test]
 fn what_follows_a_snapshot_in_its_source_stays_unread() {
-    let bytes = [&bytes_of(&full().registry)[..], b"what follows"].concat();
+    let bytes = [&snapshot_bytes(&full().registry)[..], b"what follows"].concat();
     let mut source = &bytes[..];
     Registry::new().restore(&mut source).unwrap();
     assert_eq!(source, b"what follows");
@@ -116,13 +116,13 @@ fn the_form_of_a_snapshot_changes_only_on_purpose() {
     // The hash below detects changes of the snapshot format.
     // After the first release, a changed format needs a new version number, and the old format must stay readable.
     use sha2::Digest;
-    let hash = quorate_machine::Hash(sha2::Sha256::digest(bytes_of(&full().registry)).into());
+    let hash = quorate_machine::Hash(sha2::Sha256::digest(snapshot_bytes(&full().registry)).into());
     assert_eq!(hash.to_string(), "3a009278cb0a760238d8d4c3286d221e1372f873f2e10727b85ee44be3c9da8e");
 }
 
 #[test]
 fn a_torn_snapshot_is_refused_and_a_flipped_bit_never_panics() {
-    let bytes = bytes_of(&full().registry);
+    let bytes = snapshot_bytes(&full().registry);
     for end in 0..bytes.len() {
         let mut registry = Registry::new();
         assert!(registry.restore(&mut &bytes[..end]).is_err(), "cut at {end}");

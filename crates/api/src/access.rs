@@ -126,6 +126,7 @@ const MAX_WORD_BYTES: usize = 64;
 
 /// The response to `GET /v1/access`: what the caller may do.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct Access {
     /// The name of the caller. Absent if the server runs without TLS, and so does not authenticate callers.
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -136,6 +137,7 @@ pub struct Access {
 
 /// The body of `PUT /v1/principals/{name}`.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 #[serde(deny_unknown_fields)]
 pub struct AddPrincipal {
     /// The roles, each as `ROLE` or `ROLE:PREFIX`.
@@ -147,6 +149,7 @@ pub struct AddPrincipal {
 
 /// The response to a change of a principal. It is sent once the change is in effect on every node.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct PrincipalChanged {
     /// The principal name.
     pub name: String,
@@ -157,6 +160,7 @@ pub struct PrincipalChanged {
 
 /// The response to `GET /v1/principals`.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct PrincipalList {
     /// All principals, sorted by name.
     pub principals: Vec<PrincipalRow>,
@@ -164,6 +168,7 @@ pub struct PrincipalList {
 
 /// One principal in a list. The token is not included, because the cluster stores only its hash.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct PrincipalRow {
     /// The principal name.
     pub name: String,

@@ -9,6 +9,7 @@ use crate::proposal::Expect;
 
 /// A line of a batch, or a step of a transaction. With `event` or `to` it is a proposal; with neither it creates an instance.
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 #[serde(deny_unknown_fields)]
 pub struct Mutation {
     /// The machine name.
@@ -40,6 +41,7 @@ pub struct Mutation {
 
 /// One line of a batch response: the fields of `answer`, and the request line to which they belong.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 #[serde(try_from = "AnswerFields")]
 pub struct LineResponse {
     /// The number of the request line, from 1. Blank lines are counted, but get no response.
@@ -51,6 +53,7 @@ pub struct LineResponse {
 
 /// The last line of a batch response. A response without it was cut, and the lines without a response may have been applied.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct BatchEnd {
     /// Whether the server read the whole request and responded to every line.
     pub complete: bool,
@@ -63,6 +66,7 @@ pub struct BatchEnd {
 
 /// The response to one line of a batch request.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 #[serde(untagged, try_from = "AnswerFields")]
 pub enum BatchAnswer {
     /// This line of the batch request has an outcome: created, committed, ignored or rejected.

@@ -6,6 +6,7 @@ use crate::webhooks::WebhookState;
 
 /// The response to `GET /v1/cluster`: the state of each member, or the reason why it did not respond.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct ClusterStatus {
     /// The id of the cluster to which the reporting node belongs: 32 hex digits. Absent until the cluster is bootstrapped.
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -30,6 +31,7 @@ pub struct ClusterStatus {
 
 /// A webhook that is not receiving events. Its URL and its error are only shown to operators, in `GET /v1/webhooks`.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct FailingWebhook {
     /// The webhook name.
     pub name: String,
@@ -55,6 +57,7 @@ impl ClusterStatus {
 
 /// The state of one member.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct Member {
     /// The node id.
     pub id: u64,
@@ -148,6 +151,7 @@ pub struct Member {
 
 /// A checksum of the results of all commands up to an index. Nodes with different values at the same index have diverged.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct StateChecksum {
     /// The applied index.
     pub index: u64,
@@ -157,6 +161,7 @@ pub struct StateChecksum {
 
 /// One member that did not respond.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct MemberFailed {
     /// The node id.
     pub id: u64,
@@ -175,6 +180,7 @@ pub struct MemberFailed {
 
 /// The body of `POST /v1/cluster/transfer`. The body is optional.
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 #[serde(deny_unknown_fields)]
 pub struct Transfer {
     /// The next leader; if it is absent, the current leader chooses.
@@ -184,6 +190,7 @@ pub struct Transfer {
 
 /// The response to `POST /v1/cluster/transfer`.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct LeaderIs {
     /// The current leader.
     pub leader: u64,
@@ -191,6 +198,7 @@ pub struct LeaderIs {
 
 /// The body of `POST /v1/cluster/members`.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 #[serde(deny_unknown_fields)]
 pub struct AddMember {
     /// The node id. It must be higher than every id that the cluster has ever used. If it is absent, the cluster chooses the next one.
@@ -218,6 +226,7 @@ fn yes() -> bool {
 
 /// The response to `POST /v1/cluster/members`: the identity of the new node.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct MemberAdded {
     /// The node id.
     pub id: u64,
@@ -227,6 +236,7 @@ pub struct MemberAdded {
 
 /// The response to a promotion or a removal.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct MemberChanged {
     /// The node id.
     pub id: u64,
@@ -234,6 +244,7 @@ pub struct MemberChanged {
 
 /// The body of `POST /v1/sessions`. If the session is already open, nothing changes.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 #[serde(deny_unknown_fields)]
 pub struct OpenSession {
     /// The session id: 32 hex digits, chosen by the client. It is usually random; an import derives it from the imported file.
@@ -242,6 +253,7 @@ pub struct OpenSession {
 
 /// The response to `POST /v1/sessions`.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct SessionOpened {
     /// The session id.
     pub id: String,
@@ -249,6 +261,7 @@ pub struct SessionOpened {
 
 /// The response to `GET /v1/config`.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct NodeConfig {
     /// The node id.
     pub node: u64,
@@ -258,6 +271,7 @@ pub struct NodeConfig {
 
 /// A setting of a node.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct SettingValue {
     /// The name of the setting: `section.key`.
     pub key: String,
@@ -271,6 +285,7 @@ pub struct SettingValue {
 
 /// The response to `/livez` and `/readyz`.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct Health {
     /// Whether all checks passed, apart from the checks in `?exclude=`.
     pub ok: bool,
@@ -281,6 +296,7 @@ pub struct Health {
 
 /// The result of one check of `/livez` or `/readyz`.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct HealthCheck {
     /// The name of the health check. Pass it in `?exclude=` to ignore the check.
     pub name: String,

@@ -5,6 +5,7 @@ use serde_json::Value;
 
 /// The response to `PUT /v1/machines/{machine}`: 201 for a new version, 200 if the cluster had the same definition before.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct DefinitionApplied {
     /// The machine name.
     pub machine: String,
@@ -25,6 +26,7 @@ pub struct DefinitionApplied {
 
 /// An error or a warning about the source of a definition.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct DefinitionError {
     /// The line in the source, from 1.
     pub line: u64,
@@ -43,6 +45,7 @@ pub struct DefinitionError {
 
 /// The response to `GET /v1/machines`: one page.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct MachineList {
     /// The machines of this page, sorted by name.
     pub machines: Vec<MachineSummary>,
@@ -53,6 +56,7 @@ pub struct MachineList {
 
 /// One machine in a list.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct MachineSummary {
     /// The machine name.
     pub machine: String,
@@ -73,6 +77,7 @@ pub struct MachineSummary {
 
 /// The response to `GET /v1/machines/{machine}`: one definition.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct MachineDefinition {
     /// The machine name.
     pub machine: String,
@@ -81,5 +86,6 @@ pub struct MachineDefinition {
     /// The SHA-256 of the canonical definition, in hex.
     pub hash: String,
     /// The definition in canonical form, from which the hash is computed.
+    #[cfg_attr(feature = "openapi", schema(value_type = serde_json::Map<String, Value>))]
     pub definition: Value,
 }

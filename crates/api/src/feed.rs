@@ -12,6 +12,8 @@ use crate::history::HistoryRecord;
 ///
 /// `D` is the data of the proposal, as in a [`HistoryPage`](crate::history::HistoryPage).
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+#[cfg_attr(feature = "openapi", schema(bound = ""))]
 pub struct Event<D = Map<String, Value>> {
     /// The position of the event. A reader that sends it as `from` gets the events after it.
     pub position: Position,
@@ -22,11 +24,13 @@ pub struct Event<D = Map<String, Value>> {
     pub id: Option<String>,
     /// The change that this event reports. It has the same format as a record in the history of an instance.
     #[serde(flatten)]
+    #[cfg_attr(feature = "openapi", schema(value_type = HistoryRecord))]
     pub record: HistoryRecord<D>,
 }
 
 /// Selects events of the feed. An event must match all fields that are set.
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 #[serde(deny_unknown_fields)]
 pub struct EventFilter {
     /// Only events of this machine.
@@ -94,6 +98,16 @@ impl FromStr for Position {
         read().ok_or(PositionError)
     }
 }
+
+#[cfg(feature = "openapi")]
+impl utoipa::PartialSchema for Position {
+    fn schema() -> utoipa::openapi::RefOr<utoipa::openapi::Schema> {
+        String::schema()
+    }
+}
+
+#[cfg(feature = "openapi")]
+impl utoipa::ToSchema for Position {}
 
 impl Serialize for Position {
     fn serialize<S: serde::Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {

@@ -11,12 +11,15 @@ use crate::signed::Proof;
 /// `D` is the type of a proposal's data. The HTTP interface uses a parsed JSON object. The state machine returns unparsed JSON text, because parsing
 /// there would delay the commands that wait to be applied.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+#[cfg_attr(feature = "openapi", schema(bound = ""))]
 pub struct HistoryPage<D = Map<String, Value>> {
     /// The machine name.
     pub machine: String,
     /// The instance id.
     pub id: String,
     /// The records of this page, sorted by revision. Within one revision, the transition comes first, then the rejections.
+    #[cfg_attr(feature = "openapi", schema(value_type = Vec<HistoryRecord>))]
     pub records: Vec<HistoryRecord<D>>,
     /// The oldest revision that is still kept. A request with an older revision in `?from=` gets the error `compacted`.
     pub oldest_revision: u64,
@@ -30,6 +33,8 @@ pub struct HistoryPage<D = Map<String, Value>> {
 
 /// One record in the history of an instance, for example a transition or a rejected proposal.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+#[cfg_attr(feature = "openapi", schema(bound = ""))]
 pub struct HistoryRecord<D = Map<String, Value>> {
     /// What happened.
     #[serde(flatten)]
@@ -52,6 +57,7 @@ pub struct HistoryRecord<D = Map<String, Value>> {
     pub request_id: Option<String>,
     /// The data of the proposal.
     #[serde(skip_serializing_if = "Option::is_none")]
+    #[cfg_attr(feature = "openapi", schema(value_type = Option<Map<String, Value>>))]
     pub data: Option<D>,
     /// The proof, if the proposal was signed. In that case, the actor, request id and data of this record come from the signed text.
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -60,6 +66,7 @@ pub struct HistoryRecord<D = Map<String, Value>> {
 
 /// The kind of a record in the history of an instance.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 #[serde(tag = "outcome", rename_all = "snake_case")]
 pub enum HistoryKind {
     /// The instance was created.

@@ -7,6 +7,7 @@ use serde_json::{Map, Value};
 
 /// The body of `POST /v1/machines/{machine}/instances`.
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 #[serde(deny_unknown_fields)]
 pub struct CreateInstance {
     /// The id of the new instance; if it is absent, the server chooses a random one.
@@ -19,6 +20,7 @@ pub struct CreateInstance {
 
 /// An instance of a machine, with its current state and context.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct Instance {
     /// The machine name.
     pub machine: String,
@@ -53,6 +55,7 @@ pub struct Instance {
 
 /// One instance in a list.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct InstanceSummary {
     /// The instance id.
     pub id: String,
@@ -71,6 +74,7 @@ pub struct InstanceSummary {
 
 /// The response to `GET /v1/machines/{machine}/instances`: one page of instances, by default sorted by id.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct ListPage {
     /// The machine name.
     pub machine: String,
@@ -84,6 +88,7 @@ pub struct ListPage {
 
 /// The response to `GET /v1/machines/{machine}/count`.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct Count {
     /// The machine name.
     pub machine: String,

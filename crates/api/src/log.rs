@@ -4,6 +4,7 @@ use serde::{Deserialize, Serialize};
 
 /// The body of `PUT /v1/log-level`.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 #[serde(deny_unknown_fields)]
 pub struct LogLevel {
     /// A log level such as `debug`, or a log filter such as `quorate=debug,info`.
@@ -12,6 +13,7 @@ pub struct LogLevel {
 
 /// The response to `PUT /v1/log-level`.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct LogLevelSet {
     /// The new log level.
     pub level: String,

@@ -7,6 +7,7 @@ use crate::outcome::Rejection;
 /// The response to `GET /v1/machines/{machine}/migration`, a dry run. It shows which state the instances would have after a migration to the machine's
 /// newest version.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct MigrationPlan {
     /// The machine name.
     pub machine: String,
@@ -18,6 +19,7 @@ pub struct MigrationPlan {
 
 /// One row of a migration plan. It counts the instances that have the same old version and the same state.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct MigrationRow {
     /// The definition version before the migration.
     pub version: u64,
@@ -36,6 +38,7 @@ pub struct MigrationRow {
 
 /// The response to `POST /v1/machines/{machine}/migration`, which migrates a limited number of instances to the machine's newest version.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct MigrationBatch {
     /// The newest version of the machine.
     pub version: u64,
@@ -57,6 +60,7 @@ pub struct MigrationBatch {
 
 /// An instance that could not be migrated.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct MigrationFailure {
     /// The instance id.
     pub id: String,

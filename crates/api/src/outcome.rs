@@ -10,6 +10,7 @@ use crate::problem::WasApplied;
 
 /// The response to a proposal: the outcome and, with `?explain=true`, a trace of the proposal through the cluster.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 #[serde(try_from = "AnswerFields")]
 pub struct Answer {
     /// Whether the proposal was committed, ignored or rejected.
@@ -110,6 +111,7 @@ impl TryFrom<AnswerFields> for Answer {
 ///
 /// A creation is `Created` or `Rejected`. A proposal is `Committed`, `Ignored` or `Rejected`.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 #[serde(tag = "outcome", rename_all = "snake_case")]
 pub enum Outcome {
     /// The instance was created.
@@ -124,6 +126,7 @@ pub enum Outcome {
 
 /// A committed transition. It may lead back to the same state.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct Committed {
     /// The event. If the proposal named a target state, the event that was chosen for it.
     pub event: String,
@@ -143,6 +146,7 @@ pub struct Committed {
 
 /// An event that the current state ignores.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct Ignored {
     /// The name of the ignored event.
     pub event: String,
@@ -160,6 +164,7 @@ pub struct Ignored {
 
 /// A rejected proposal or creation. `index`, `term` and `state` are absent if the server rejected the command before it reached the log.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct Rejection {
     /// The machine-readable reason for the rejection.
     pub code: RejectionCode,
@@ -197,6 +202,7 @@ impl Rejection {
 ///
 /// **To add a code**, append a variant here and a row to [`RejectionCode::TABLE`]: the log and the snapshots store codes by number.
 #[derive(Copy, Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Debug, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 #[serde(rename_all = "snake_case")]
 pub enum RejectionCode {
     /// No machine has this name.
@@ -310,6 +316,7 @@ impl Outcome {
 
 /// A new instance.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct Created {
     /// The machine name.
     pub machine: String,
@@ -329,6 +336,7 @@ pub struct Created {
 
 /// One step of a proposal, for `explain`.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct ExplainStep {
     /// The node that performed this step in the handling of the proposal.
     pub node: u64,
@@ -341,6 +349,7 @@ pub struct ExplainStep {
 
 /// The stages that a proposal passes on its way through the cluster, as `explain` reports them.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 #[serde(tag = "step", rename_all = "snake_case")]
 pub enum StepKind {
     /// A node received the proposal from a client.

@@ -12,6 +12,7 @@ pub const MEDIA_TYPE: &str = "application/problem+json";
 
 /// An error response. It never holds a path of the server, a secret or a panic message.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct Problem {
     /// The machine-readable error code.
     pub code: ProblemCode,
@@ -38,6 +39,7 @@ pub struct Problem {
 
 /// Whether a failed request was applied.
 #[derive(Copy, Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 #[serde(rename_all = "snake_case")]
 pub enum WasApplied {
     /// The request was not applied and never will be: a retry is safe.
@@ -50,6 +52,7 @@ pub enum WasApplied {
 
 /// A line and a column in the request body. Both count from 1.
 #[derive(Copy, Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct Place {
     /// The line in the request body, from 1.
     pub line: u64,
@@ -59,6 +62,7 @@ pub struct Place {
 
 /// The error codes. Codes added by a newer server deserialize as `Other`.
 #[derive(Copy, Clone, PartialEq, Eq, PartialOrd, Ord, Debug, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 #[serde(rename_all = "snake_case")]
 pub enum ProblemCode {
     /// The request is not valid: its syntax, a field, a header or a parameter.
@@ -124,6 +128,7 @@ pub enum ProblemCode {
 
 /// The machine-readable form of a hint. Codes added by a newer server deserialize as `Other`.
 #[derive(Copy, Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 #[serde(rename_all = "snake_case")]
 pub enum HintCode {
     /// Check the status of the cluster.

@@ -5,6 +5,7 @@ use serde_json::{Map, Value};
 
 /// A proposal to an instance. It names either an event or a target state.
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 #[serde(deny_unknown_fields)]
 pub struct Propose {
     /// The name of the proposed event.
@@ -27,6 +28,7 @@ pub struct Propose {
 
 /// A precondition of a proposal: the revision or the state that the instance must have.
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 #[serde(deny_unknown_fields)]
 pub struct Expect {
     /// The revision that the instance must have.

@@ -12,6 +12,7 @@ pub const PURPOSE: &str = "quorate proposal 1";
 
 /// The content of a signed text. The text is this object as JSON; the signature covers its exact bytes.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 #[serde(deny_unknown_fields)]
 pub struct SignedText {
     /// Marks the signed text as a proposal. The value must equal [`PURPOSE`].
@@ -34,6 +35,7 @@ pub struct SignedText {
 
 /// The proof of a signed proposal in a history: all data needed to verify the signature, even after the key was revoked.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct Proof {
     /// The signed text; see [`SignedText`].
     pub text: String,
@@ -45,6 +47,7 @@ pub struct Proof {
 
 /// The body of `PUT /v1/principals/{name}/key`.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 #[serde(deny_unknown_fields)]
 pub struct AddKey {
     /// The Ed25519 public key, in hex.

@@ -8,6 +8,7 @@ use crate::outcome::{Committed, Rejection};
 
 /// A request to propose an event to the instance that has been in a state for the longest time, like taking a job from a queue.
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 #[serde(deny_unknown_fields)]
 pub struct Take {
     /// The state to take an instance from.
@@ -24,6 +25,7 @@ pub struct Take {
 
 /// The response to `POST /v1/machines/{machine}/take`.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 #[serde(tag = "outcome", rename_all = "snake_case")]
 pub enum TakeOutcome {
     /// An instance matched and made the transition.
@@ -39,6 +41,7 @@ pub enum TakeOutcome {
 
 /// The instance that a `Take` request has selected, and its transition.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct Taken {
     /// The machine name.
     pub machine: String,
@@ -65,6 +68,7 @@ impl TakeOutcome {
 
 /// The response to a deletion.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 #[serde(tag = "outcome", rename_all = "snake_case")]
 pub enum Deletion<T = Deleted> {
     /// The instance was deleted with its history, or the machine with all its versions.
@@ -75,6 +79,7 @@ pub enum Deletion<T = Deleted> {
 
 /// A deleted instance.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct Deleted {
     /// The machine name.
     pub machine: String,
@@ -92,6 +97,7 @@ pub struct Deleted {
 
 /// A deleted machine.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct DeletedMachine {
     /// The machine name.
     pub machine: String,

@@ -9,6 +9,7 @@ use crate::outcome::{Outcome, Rejection};
 
 /// The body of `POST /v1/transactions`: steps that are applied atomically.
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 #[serde(deny_unknown_fields)]
 pub struct Transaction {
     /// The steps of the transaction. They are applied in order, and each step sees the effects of the earlier steps.
@@ -29,6 +30,7 @@ fn steps_without_request_ids<'de, D: Deserializer<'de>>(deserializer: D) -> Resu
 
 /// The response to a transaction.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 #[serde(tag = "outcome", rename_all = "snake_case")]
 pub enum TransactionOutcome {
     /// All steps of the transaction were applied.

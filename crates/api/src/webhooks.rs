@@ -6,6 +6,7 @@ use crate::feed::{EventFilter, Position};
 
 /// The body of `PUT /v1/webhooks/{name}`: adds a webhook or replaces its settings.
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 #[serde(deny_unknown_fields)]
 pub struct SetWebhook {
     /// The URL to which events are sent: `http://` or `https://`.
@@ -23,6 +24,7 @@ pub struct SetWebhook {
 
 /// The response to `GET /v1/webhooks`.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct WebhookList {
     /// All webhooks, sorted by name.
     pub webhooks: Vec<WebhookStatus>,
@@ -30,6 +32,7 @@ pub struct WebhookList {
 
 /// The settings and the delivery progress of one webhook.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct WebhookStatus {
     /// The webhook name.
     pub name: String,
@@ -51,6 +54,7 @@ pub struct WebhookStatus {
 
 /// Whether the cluster delivers events to a webhook.
 #[derive(Copy, Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 #[serde(rename_all = "snake_case")]
 pub enum WebhookState {
     /// Events are delivered to the webhook.
@@ -65,6 +69,7 @@ pub enum WebhookState {
 
 /// The response to a request that changes a webhook.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct WebhookChanged {
     /// The webhook name.
     pub name: String,

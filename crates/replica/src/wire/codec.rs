@@ -2,12 +2,9 @@
 //! `docs/wire-format.md` describes every byte. The handshake agrees on the version. Unused bytes at the end of a body are an error.
 
 use bytes::{Bytes, BytesMut};
-use quorate_raft::level::Level;
-use quorate_raft::membership::{AdminRefusal, Change};
 use quorate_raft::message::Envelope;
 use quorate_raft::snapshot::SnapshotId;
 
-use crate::admin::{AdminRequest, ClusterError};
 use crate::apply::divergence::StateChecksum;
 use crate::effect::ProposalResponse;
 use crate::error::ProposeError;
@@ -95,7 +92,6 @@ impl ProposeError {
 
 wire! { struct StateChecksum { index, hash } }
 wire! { struct SnapshotId { last, bytes, checksum } }
-wire! { struct Level { engine, machine } }
 wire! { struct ProposalResponse { outcome, trace } }
 wire! { struct Step { node, at_us, kind } }
 
@@ -129,47 +125,6 @@ wire! { enum ProposeError {
     9 => ReplyMalformed(why),
     10 => DiskFull,
     11 => Removed,
-} }
-
-wire! { enum AdminRequest {
-    0 => Transfer { to },
-    1 => Change(change),
-    2 => Join { change, max_level },
-} }
-
-wire! { enum Change {
-    0 => Add { node, address, voter, replaces },
-    1 => Promote { node },
-    2 => Remove { node },
-} }
-
-wire! { enum ClusterError {
-    0 => NoLeader { leader },
-    1 => Removed,
-    2 => Overloaded,
-    3 => Refused(refusal),
-    4 => TimedOut,
-    5 => Stopped { sent },
-} }
-
-wire! { enum AdminRefusal {
-    0 => NotLeader { leader },
-    1 => LeaderNotReady,
-    2 => ChangeInProgress,
-    3 => InvalidId,
-    4 => IdUsed { node, next },
-    5 => AlreadyMember(node),
-    6 => AddressUsed { by },
-    7 => InvalidAddress,
-    8 => NotMember(node),
-    9 => LastVoter,
-    10 => TooManyMembers,
-    11 => NoQuorum { silent },
-    12 => LevelTooLow { level, max_level },
-    13 => NotVoter(node),
-    14 => TransferInProgress { to },
-    15 => NoSuccessor,
-    16 => TransferTimedOut { to },
 } }
 
 /// The initial capacity of the encoding buffer, in bytes. It is enough for most messages.

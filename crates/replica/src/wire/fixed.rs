@@ -102,7 +102,6 @@ wire! { struct EntryId { term, index } }
 
 /// An unsigned integer. It has eight bytes in a message, even if its type is smaller.
 trait Number: Copy + TryFrom<u64> + TryInto<u64> {}
-impl Number for u16 {}
 impl Number for u32 {}
 impl Number for u64 {}
 impl Number for usize {}

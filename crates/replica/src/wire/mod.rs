@@ -3,9 +3,11 @@
 //! - `message`: the message types.
 //! - `codec`: converts a message to and from a frame's kind and body.
 //! - `fixed`: the fixed-layout encoding of forwarded requests and snapshot transfers.
+//! - `admin`: the protobuf encoding of admin requests and results.
 //! - `command`: the encoding of a command envelope, as stored in the log.
 //! - `validate`: rejects well-formed messages that no correct peer would send.
 
+mod admin;
 mod codec;
 pub(crate) mod command;
 pub(crate) mod fixed;

@@ -4,13 +4,16 @@
 
 use std::time::Duration;
 
+use rand_xoshiro::SplitMix64;
+use rand_xoshiro::rand_core::{Rng as _, SeedableRng as _};
+
 /// The exponential backoff between the connection attempts of one link.
 #[derive(Debug)]
 pub(crate) struct Backoff {
     initial_ms: u64,
     max_ms: u64,
     failures: u32,
-    state: u64,
+    rng: SplitMix64,
     /// The pauses of the remaining quick attempts, in milliseconds.
     quick_ms: &'static [u64],
     /// Limits the rate of quick reconnects: connected time earns credit, and each series of quick attempts costs some.
@@ -22,9 +25,8 @@ impl Backoff {
     /// Equal seeds give equal pauses.
     pub(crate) fn new(initial_ms: u64, max_ms: u64, seed: u128) -> Backoff {
         let folded = (seed ^ (seed >> 64)) & u128::from(u64::MAX);
-        let state = u64::try_from(folded).expect("masked to 64 bits");
-        // The state must not be zero: xorshift would then return only zeros.
-        Backoff { initial_ms, max_ms, failures: 0, state: state.max(1), quick_ms: &[], credit: MAX_CREDIT }
+        let rng = SplitMix64::seed_from_u64(u64::try_from(folded).expect("masked to 64 bits"));
+        Backoff { initial_ms, max_ms, failures: 0, rng, quick_ms: &[], credit: MAX_CREDIT }
     }
 
     /// Counts a failed connection attempt, and returns the time to wait before the next attempt.
@@ -36,7 +38,7 @@ impl Backoff {
         let factor = 1u64.checked_shl(self.failures.min(63)).unwrap_or(u64::MAX);
         let bound_ms = self.initial_ms.saturating_mul(factor).min(self.max_ms);
         self.failures = self.failures.saturating_add(1);
-        Duration::from_millis(self.random() % bound_ms.saturating_add(1))
+        Duration::from_millis(self.rng.next_u64() % bound_ms.saturating_add(1))
     }
 
     /// Starts over with quick attempts after a connection that `lasted` this long, unless the peer keeps closing
@@ -47,14 +49,6 @@ impl Backoff {
         if let Some(credit) = self.credit.checked_sub(QUICK_COST) {
             (self.credit, self.failures, self.quick_ms) = (credit, 0, &QUICK_MS);
         }
-    }
-
-    /// Returns a pseudo-random number for the jitter of the reconnect backoff. The algorithm is xorshift* (Marsaglia 2003, Vigna 2016).
-    fn random(&mut self) -> u64 {
-        self.state ^= self.state >> 12;
-        self.state ^= self.state << 25;
-        self.state ^= self.state >> 27;
-        self.state.wrapping_mul(0x2545_F491_4F6C_DD1D) >> 11
     }
 }
 

@@ -106,16 +106,10 @@ fn a_length_above_the_limit_takes_no_memory() {
 /// The frame reader never panics on random input. The reader also never accepts such input as a frame, because a frame has 48 bits of checksums.
 #[test]
 fn random_bytes_are_no_frames() {
-    let mut state = 0x9E37_79B9_7F4A_7C15_u64;
+    let mut rng = SplitMix64::seed_from_u64(1);
     for round in 0..20_000 {
-        let bytes: Vec<u8> = (0..64)
-            .map(|_| {
-                state ^= state << 13;
-                state ^= state >> 7;
-                state ^= state << 17;
-                state.to_le_bytes()[3]
-            })
-            .collect();
+        let mut bytes = [0; 64];
+        rng.fill_bytes(&mut bytes);
         let (got, end) = read(&bytes, 64);
         assert!(got.is_empty() && end.is_err(), "round {round} made frames of random bytes");
     }

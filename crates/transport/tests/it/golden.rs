@@ -42,7 +42,7 @@ fn the_bytes_of_version_1_are_as_recorded() {
     ];
     let mut said = String::new();
     for (name, bytes) in messages {
-        let hex = bytes.iter().fold(String::new(), |hex, byte| hex + &format!("{byte:02x}"));
+        let hex = hex::encode(bytes);
         writeln!(said, "{name}: {hex}").expect("a string takes all");
     }
     let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("golden/wire-v1.txt");

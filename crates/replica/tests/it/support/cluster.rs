@@ -163,7 +163,7 @@ impl Cluster {
         let mut cluster = Cluster {
             nodes: Vec::new(),
             clients: Clients::default(),
-            rng: Rng(seed),
+            rng: Rng::new(seed),
             faults,
             now_ms: 0,
             network: BTreeMap::new(),

@@ -13,12 +13,13 @@ use quorate_replica::effect::ProposalResponse;
 use quorate_replica::error::ProposeError;
 use quorate_replica::input::Ticket;
 use quorate_replica::request::{CommandEnvelope, CommandKind, PrincipalId, RequestId};
-use quorate_replica::state_machine::Codec;
+use quorate_replica::state_machine::{Codec, DecodeError};
 use quorate_replica::trace::{Step, StepKind};
 use quorate_replica::wire;
 use quorate_replica::wire::MAX_ENVELOPE_BYTES;
 use quorate_replica::wire::{ForwardResponse, PeerMessage};
 
+use crate::support::rng::Rng;
 use crate::support::single_node::heartbeat;
 
 fn envelopes() -> Vec<CommandEnvelope> {
@@ -214,18 +215,59 @@ fn every_message_comes_back() {
     }
 }
 
-/// Pins the encoded bytes with a checksum, because two releases must understand each other during an upgrade. A round-trip test would still pass if
-/// the encoder and the decoder changed together.
+/// Two releases must understand each other during an upgrade, and a round trip would still pass if
+/// the encoder and the decoder changed together. Only a new sample may change the golden file.
 #[test]
-fn the_bytes_of_messages_never_change() {
-    let frames = messages().into_iter().map(|message| wire::encode(&message));
-    let bytes: Vec<u8> = frames.flat_map(|(kind, body)| [kind].into_iter().chain(body)).collect();
-    let checksum = bytes.iter().fold(0u64, |sum, byte| sum.wrapping_mul(257).wrapping_add(u64::from(*byte)));
-    assert_eq!(
-        (bytes.len(), checksum),
-        (1_591, 0x4955_e1ed_c91b_3bc9),
-        "only a new example may change these numbers"
-    );
+fn message_encodings_match_the_golden_file() {
+    let line = |message: PeerMessage| {
+        let (kind, body) = wire::encode(&message);
+        format!("{kind} {}\n", hex::encode(body))
+    };
+    let actual: String = messages().into_iter().map(line).collect();
+    assert!(actual == include_str!("../../../golden/messages-v1.txt"), "the encoding is now:\n{actual}");
+}
+
+/// Builds the body of an `AdminRequest` with ticket 5 from protobuf bytes written by hand.
+fn admin_request(protobuf: &[u8]) -> Result<PeerMessage, DecodeError> {
+    let len = protobuf.len() as u64;
+    wire::decode(5, [&5u64.to_le_bytes(), &len.to_le_bytes(), protobuf].concat().into())
+}
+
+/// Likewise for a `ForwardResponses` with one admin result.
+fn admin_result(protobuf: &[u8]) -> Result<PeerMessage, DecodeError> {
+    let len = protobuf.len() as u64;
+    let parts = [&1u64.to_le_bytes()[..], &5u64.to_le_bytes(), &[2], &len.to_le_bytes(), protobuf];
+    wire::decode(3, parts.concat().into())
+}
+
+#[test]
+fn admin_messages_skip_unknown_fields() {
+    let (ticket, node, unknown_field) = (Ticket(5), NodeId::new(3), [0x78, 1]);
+    let request = AdminRequest::Change(Change::Remove { node });
+    let decoded = admin_request(&[[0x20, 3], unknown_field].concat());
+    assert_eq!(decoded, Ok(PeerMessage::AdminRequest { ticket, request }));
+    let responses = vec![(ticket, ForwardResponse::Admin(Ok(Some(node))))];
+    let decoded = admin_result(&[[0x08, 1], [0x10, 3], unknown_field].concat());
+    assert_eq!(decoded, Ok(PeerMessage::ForwardResponses { responses }));
+}
+
+#[test]
+fn admin_messages_with_missing_or_invalid_values_are_rejected() {
+    let many_nodes = [&[0x08, 19, 0x22, 0x80, 0x40][..], &[1; 8_192]].concat();
+    for (decoded, expected) in [
+        (admin_request(&[]), "unknown admin request"),
+        (admin_request(&[0x20, 0]), "node id out of range"),
+        (admin_request(&[0x08, 0xff, 0xff, 0xff, 0xff, 0xff, 0xff, 0xff, 0x7f]), "node id out of range"),
+        (admin_request(&[0x18, 3, 0x2a, 4, 0x08, 0x80, 0x80, 4]), "feature level"),
+        (admin_result(&[]), "result code 0"),
+        (admin_result(&[0x08, 99]), "result code 99"),
+        (admin_result(&[0x08, 16]), "node id out of range"),
+        (admin_result(&[0x08, 20]), "feature level"),
+        (admin_result(&many_nodes), "too large"),
+    ] {
+        let error = decoded.unwrap_err().to_string();
+        assert!(error.contains(expected), "{error}");
+    }
 }
 
 #[test]
@@ -290,11 +332,8 @@ fn a_count_above_the_bytes_is_refused_before_memory_is_taken() {
 /// A decoded message (other than a Raft message) stays equal when it is encoded and decoded again.
 #[test]
 fn damaged_bytes_never_panic() {
-    let mut state = 7u64;
-    let mut rng = move |below: usize| {
-        state = state.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1_442_695_040_888_963_407);
-        usize::try_from((state >> 33) % below as u64).unwrap()
-    };
+    let mut rng = Rng::new(7);
+    let mut rng = move |bound: usize| usize::try_from(rng.below(bound as u64)).unwrap();
     let mut samples: Vec<(Option<u8>, Bytes)> =
         envelopes().iter().map(|envelope| (None, envelope.encode().unwrap())).collect();
     samples.extend(messages().iter().map(|message| {

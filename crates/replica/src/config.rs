@@ -1,71 +1,64 @@
-//! The limits and timeouts of the replica.
+//! Replica settings.
 
-/// The settings of a replica. Those of the Raft protocol are in `quorate_raft::config::Config`.
+/// Limits and timeouts of a replica. Raft's own are in `quorate_raft::config::Config`.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct ReplicaConfig {
-    /// The id of the session that the node uses for proposals without a request id. It must be a new random value at each start of the process.
+    /// The id of the node's own session. It must be random and new at each process start.
     ///
-    /// The first number for requests to the leader is derived from this id. So request numbers differ after a restart, and a late answer to an old
-    /// request cannot match a new request.
+    /// It also seeds the request numbers, so that a late response from before a restart cannot match a new request.
     pub session: u128,
-    /// Seed for the random part of pauses between retries.
+    /// The seed for retry jitter.
     pub seed: u64,
-    /// The largest body of a command, in bytes. Larger ones are refused as `TooLarge`. The protocol's limit applies to the command with its
-    /// envelope, so it must be larger by `MAX_ENVELOPE_BYTES`.
+    /// The largest command body. Raft's limit includes the envelope, so it must be `MAX_ENVELOPE_BYTES` higher.
     pub max_command_bytes: usize,
-    /// The length of a tick in microseconds. Only timers of the state machine need it: they are in milliseconds.
+    /// The length of a tick in microseconds, for converting the state machine's timers.
     pub tick_us: u64,
     /// The timeout of a proposal, in ticks.
     pub proposal_timeout_ticks: u64,
     /// The timeout of a read, in ticks.
     pub read_timeout_ticks: u64,
-    /// The pause before a refused proposal or read is tried again, in ticks. A random part of up to the same length is added.
+    /// The delay before retrying a rejected proposal or read. Jitter of up to the same length is added.
     pub retry_delay_ticks: u64,
-    /// A request to the leader is sent again after this many ticks without an answer.
+    /// How long to wait for the leader's response before resending a request.
     pub forward_retry_ticks: u64,
-    /// The most unanswered proposals of local callers. More are refused as `Overloaded`.
+    /// The most pending local proposals. More fail with `Overloaded`.
     pub max_pending_len: usize,
-    /// The most bytes of commands in unanswered proposals of local callers. More are refused as `Overloaded`.
+    /// The most command bytes in pending local proposals. More fail with `Overloaded`.
     pub max_pending_bytes: usize,
     /// A `Forward` or `ForwardResponses` message is full once its commands or replies reach this many bytes. The last item may exceed the limit.
     pub max_forward_bytes: usize,
-    /// The largest reply that is sent to a peer, in bytes. For a larger one, the caller at the peer is told that the command was applied and the
-    /// reply cannot be delivered. Together with `max_forward_bytes` it must fit a frame.
+    /// The largest reply sent to a peer. A larger one fails with `ReplyMalformed`. This plus `max_forward_bytes` must fit in a frame.
     pub max_reply_bytes: usize,
-    /// The maximum number of proposals from peers that may wait for an answer at this leader. Further proposals are refused as `Overloaded`.
+    /// The most proposals from peers pending at the leader. More fail with `Overloaded`.
     pub max_forwarded_len: usize,
-    /// The maximum number of unanswered reads. Reads of local callers and read requests of peers are counted separately. Further local reads are
-    /// refused as `Overloaded`; a peer gets `NotLeader` and retries.
+    /// The most pending reads, counted separately for local callers and peers. Further local reads fail with `Overloaded`; peers get `NotLeader` and retry.
     pub max_reads_len: usize,
     /// The largest batch for the applier, in bytes. A batch holds at least one entry.
     pub max_apply_batch_bytes: usize,
     /// The largest batch for the applier, in entries.
     pub max_apply_batch_len: u64,
-    /// The maximum number of batches that were handed to the applier and are not applied yet. Further committed entries wait in the log.
+    /// The most batches in flight to the applier. Further committed entries wait in the log.
     pub max_apply_inflight: usize,
-    /// How far the leader's applier may be behind, in committed entries. Beyond that, the leader refuses proposals as `Overloaded`. Heartbeats
-    /// and replication continue.
+    /// How many committed entries the leader's applier may lag before proposals fail with `Overloaded`.
     pub max_apply_lag_len: u64,
     /// A snapshot is due when the log has grown by this many bytes since the last snapshot. If the last snapshot is larger than this value, the log
     /// must grow by the size of that snapshot instead.
     pub min_snapshot_log_bytes: u64,
     /// A snapshot is due after this many new entries, provided that their total size is at least a quarter of the last snapshot's size.
     pub min_snapshot_entries: u64,
-    /// When this node fetches a snapshot: the maximum number of chunks that it has requested but not yet stored. This limits the memory of the transfer.
+    /// The most chunks requested but not yet stored while fetching a snapshot.
     pub snapshot_window_len: u64,
-    /// The number of ticks before a failed snapshot operation is retried: a request for missing chunks, or the writing of a snapshot. After four
-    /// timeouts in a row, the node abandons a download, so that it can try another source.
+    /// The delay before re-requesting missing chunks or retrying a failed snapshot. After four timeouts in a row a fetch is abandoned, so that another source can be tried.
     pub snapshot_retry_ticks: u64,
     /// The most bytes of snapshots that this node sends in a tick, to all peers together. At least one chunk is sent.
     pub snapshot_send_bytes_per_tick: u64,
-    /// The limit on queued requests from peers for snapshot chunks. Further requests are dropped, and the peers repeat them.
+    /// The most queued chunk requests from peers. Further ones are dropped, and the peers retry.
     pub max_snapshot_requests_len: usize,
     /// A snapshot, and the log entries after it, are kept for this many ticks after a peer last requested a chunk.
     pub snapshot_pin_ticks: u64,
     /// The most bytes of log that are kept for a peer that fetches a snapshot. Beyond that, the peer must fetch a newer snapshot.
     pub max_snapshot_pin_log_bytes: u64,
-    /// The maximum number of proposals that this node traces at the same time, for `--explain` or for distributed tracing. Further proposals run
-    /// without a trace.
+    /// The most proposals traced at once. Further ones run untraced.
     pub max_traces_len: usize,
 }
 
@@ -110,10 +103,11 @@ impl ReplicaConfig {
         }
     }
 
-    /// Checks the settings.
+    /// Validates the settings.
     ///
     /// # Errors
-    /// The name of the first invalid setting, and its range.
+    ///
+    /// Names the first setting that is out of range.
     pub fn validate(&self) -> Result<(), ReplicaConfigError> {
         let positive = [
             ("session", self.session != 0),

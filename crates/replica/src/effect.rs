@@ -1,4 +1,4 @@
-//! The effects of a replica: everything that the runtime must do for it. The results come back as inputs; there are no callbacks.
+//! What the runtime must do for a replica. Results come back as inputs; there are no callbacks.
 
 use bytes::Bytes;
 use quorate_raft::entry::Entry;
@@ -15,32 +15,32 @@ use crate::wire::PeerMessage;
 /// The result of a proposal: the encoded reply of the state machine, or an error.
 pub type ProposeResult = Result<Bytes, ProposeError>;
 
-/// A task for the runtime. Effects are carried out in their order.
+/// An action for the runtime. Effects must be executed in order.
 #[derive(Debug)]
 pub enum Effect {
-    /// Send a message. It may get lost.
+    /// Send a message. Delivery is best effort.
     Send {
         /// The peer that receives the message.
         to: NodeId,
         /// The message to send.
         message: PeerMessage,
     },
-    /// Write to the log and fsync. Then send the messages that had to wait until this write is durable, and feed `Input::Persisted`.
+    /// Write to the log and fsync. Then release the write's barrier and feed `Input::Persisted`.
     Persist(Write),
-    /// Apply these entries in order, and answer local callers directly. Then feed `Input::Applied`.
+    /// Apply these entries, respond to local waiters directly, and feed `Input::Applied`.
     Apply(ApplyBatch),
     /// Run this local read. All entries that it must see are in earlier batches.
     Read {
-        /// The ticket of the caller that waits for the read.
+        /// Identifies the caller.
         ticket: Ticket,
         /// The read index: the read must see all entries up to it.
         index: Index,
-        /// The time of the read, on the clock that gives entries their timestamps, in milliseconds since 1970.
+        /// The time of the read on the log's clock, in milliseconds since the Unix epoch.
         time_ms: u64,
     },
     /// Read entries back from the log, without blocking the runtime. Then feed `Input::Fetched`.
     Fetch {
-        /// The purpose of this read from the log. The runtime copies this value into `Input::Fetched`.
+        /// To be copied into `Input::Fetched`.
         purpose: FetchPurpose,
         /// The index of the first entry to read.
         from: Index,
@@ -49,10 +49,9 @@ pub enum Effect {
         /// The most bytes of entries to read. At least one entry is read.
         max_bytes: usize,
     },
-    /// Take a snapshot of the state machine after all earlier batches are applied. Write the snapshot to disk while further entries are applied. When
-    /// the snapshot is durable, pass `Input::SnapshotTaken` to the replica. After an error, pass `Input::SnapshotFailed` instead.
+    /// Take a snapshot once all earlier batches are applied, and write it in the background. Then feed `Input::SnapshotTaken` or `Input::SnapshotFailed`.
     TakeSnapshot {
-        /// The present term of the node.
+        /// The node's current term.
         term: Term,
     },
     /// Remove whole log segments up to `through`, and old snapshots. Then feed `Input::Compacted`.
@@ -74,60 +73,57 @@ pub enum Effect {
         to: NodeId,
         /// The last entry of the snapshot.
         last: EntryId,
-        /// The position of the chunk within the snapshot, counted from 0.
+        /// The zero-based chunk number.
         chunk: u64,
     },
     /// Store a chunk of the snapshot that this node fetches. Chunk 0 starts a new file. Then feed `Input::ChunkStored`, `Input::ChunkDiskFull` or
     /// `Input::ChunkInvalid`.
     StoreChunk {
-        /// The position of the chunk within the snapshot, counted from 0.
+        /// The zero-based chunk number.
         chunk: u64,
         /// The content of the snapshot chunk.
         bytes: Bytes,
     },
     /// Delete the stored chunks of the snapshot that this node fetched. It is not needed any more.
     DiscardSnapshot,
-    /// A proposal of a local caller is refused, or the leader has answered it.
+    /// Respond to a local proposal that failed, or that the leader completed.
     Respond {
-        /// The ticket of the caller that gets the answer.
+        /// Identifies the caller.
         ticket: Ticket,
-        /// The outcome of the proposal, and its trace if the caller asked for one.
+        /// The response.
         response: ProposalResponse,
     },
-    /// A read of a local caller is refused.
+    /// Fail a local read.
     RejectRead {
-        /// The ticket of the caller whose read is refused.
+        /// Identifies the caller.
         ticket: Ticket,
-        /// Why the read is refused.
+        /// The cause.
         error: ReadError,
     },
-    /// The state of this node differs from that of other nodes. If a quorum agrees on another state, the node must stop at once with an error.
-    /// Otherwise the difference is only reported.
+    /// This node's state differs from that of others. If it is outvoted it must stop; otherwise, report the mismatch.
     Diverged(Divergence),
-    /// From now on, send a start number greater than the field `known` in handshakes. The start number counts this node's starts.
+    /// Use a start number above `known` in handshakes from now on.
     ///
-    /// A peer has refused this node's start number as too low, because the node runs on an older copy of its data directory. The node may rejoin now,
-    /// because it has durably recorded that it may lack entries.
+    /// A peer rejected the current one because the data directory was rolled back. The rollback is now durably recorded, so the node may rejoin.
     RaiseStartNumber {
-        /// The highest start number of this node that the refusing peer has seen.
+        /// The highest start number the peer has seen from this node.
         known: u64,
     },
-    /// Another process has started on a copy of the data directory, and the peers accept only that process. The node must stop at once with an
-    /// error.
+    /// Stop the node: another process has started on a copy of its data directory, and peers accept only that one.
     Superseded {
-        /// The peer that accepted this process before and refuses it now.
+        /// The peer that accepted this process before and rejects it now.
         by: NodeId,
     },
-    /// Answer an operator's request for a leadership transfer or a membership change.
+    /// Respond to a local admin request.
     RespondAdmin {
-        /// The ticket of the caller that gets the answer.
+        /// Identifies the caller.
         ticket: Ticket,
         /// The result of the leadership transfer or membership change.
         result: AdminResult,
     },
-    /// The recorded steps of a proposal with a trace context, for distributed tracing. The runtime may drop them.
+    /// Export the trace of a proposal with a trace context. The runtime may drop it.
     Traced(Box<LeaderTrace>),
-    /// An event that the runtime logs. Two facts also need an action: after `RaftEvent::MembershipChanged` the runtime connects to the new members, and after
+    /// An event that the runtime logs. Two events also need an action: after `RaftEvent::MembershipChanged` the runtime connects to the new members, and after
     /// `RaftEvent::InvalidMessage` it closes the connection of the peer that sent the ignored message.
     RaftEvent(RaftEvent),
 }
@@ -137,7 +133,7 @@ pub enum Effect {
 pub struct ApplyBatch {
     /// The committed entries to apply, in log order and without gaps.
     pub entries: Vec<Entry>,
-    /// The callers that wait for entries of this batch, sorted by log index. Each entry has at most one caller.
+    /// At most one waiter per entry, sorted by index.
     pub waiters: Vec<Waiter>,
 }
 
@@ -146,28 +142,26 @@ pub struct ApplyBatch {
 pub struct Waiter {
     /// The index of the entry.
     pub index: Index,
-    /// The ticket of the waiting caller.
+    /// Identifies the caller.
     pub ticket: Ticket,
-    /// Whether the applier returns the outcome to the replica instead of answering a local caller. True for proposals that peers forwarded, and for
-    /// the command that opens the node's own session.
+    /// Whether the outcome goes back to the replica rather than to a local caller. Set for forwarded proposals, and for opening the node's own session.
     pub forwarded: bool,
-    /// The proposal's trace so far (appended, committed and so on), if a local caller asked for a trace. Always `None` if `forwarded` is true; the
-    /// replica then keeps the trace itself.
+    /// The trace so far of a traced local proposal. For forwarded ones, the replica keeps the trace.
     pub trace: Option<Box<Trace>>,
 }
 
 /// Why entries are read back from the log on disk.
 #[derive(Copy, Clone, PartialEq, Eq, Debug)]
 pub enum FetchPurpose {
-    /// The entries are sent to a peer that needs older entries than those in memory.
+    /// To replicate entries that are no longer in memory to a peer.
     Peer(NodeId),
-    /// To send entries to a peer, so that the peer can repair its damaged log or, as a candidate that lacks these entries, become the leader.
+    /// To send entries to a peer that is repairing its log, or to a candidate that lacks them.
     Repair(NodeId),
-    /// The entries are read for this node's own state machine to apply, for example after a restart.
+    /// To apply them locally, for example after a restart.
     Apply,
 }
 
-/// The answer to a proposal.
+/// The response to a proposal.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct ProposalResponse {
     /// The reply or the error.

@@ -1,8 +1,6 @@
-//! A 64-bit hash function for commands, for the state hash, and for random pauses between retries.
+//! A fast, stable 64-bit hash for commands, the state hash and retry jitter.
 //!
-//! The hash detects accidents: a request key that is reused for a different command, or a node that computes a different result. Inputs that differ
-//! in only one 64-bit word never collide; other inputs collide with a probability of about 2^-64. The hash is not cryptographic. By constructing a
-//! collision, an attacker gets the stored answer to an earlier request with the same request id.
+//! It detects accidents: a key reused for a different command, or a diverged node. Inputs that differ in a single word never collide. It is not cryptographic: by crafting a collision, an attacker gets the cached reply to an earlier request with the same id.
 
 use rand_xoshiro::SplitMix64;
 use rand_xoshiro::rand_core::{Rng as _, SeedableRng as _};
@@ -12,7 +10,7 @@ pub(crate) fn mix(state: u64, word: u64) -> u64 {
     SplitMix64::seed_from_u64(state.rotate_left(17) ^ word).next_u64()
 }
 
-/// Mixes `bytes` and their length into `state`, in words of eight bytes in little-endian order. The result is the same on every machine.
+/// Mixes `bytes` and their length into `state`, as little-endian words.
 pub(crate) fn mix_bytes(state: u64, bytes: &[u8]) -> u64 {
     let (words, rest) = bytes.as_chunks();
     let state = mix(state, bytes.len() as u64);

@@ -1,4 +1,4 @@
-//! The inputs of a replica. A replica changes only through its inputs.
+//! Everything that can change a replica.
 
 use bytes::Bytes;
 use quorate_raft::entry::Entry;
@@ -11,34 +11,34 @@ use crate::apply::divergence::StateChecksum;
 use crate::request::CommandEnvelope;
 use crate::wire::PeerMessage;
 
-/// Identifies a caller that waits for an answer. The runtime chooses it, and never uses it again while the node runs.
+/// Identifies a waiting caller. The runtime assigns tickets and never reuses one while the node runs.
 #[derive(Copy, Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
 pub struct Ticket(pub u64);
 
 /// The clocks at the start of a turn.
 #[derive(Copy, Clone, PartialEq, Eq, Debug, Default)]
 pub struct Now {
-    /// A clock that never goes back, in microseconds. Its zero point has no meaning.
+    /// The monotonic clock in microseconds, from an arbitrary origin.
     pub monotonic_us: u64,
-    /// The wall clock in milliseconds since 1970.
+    /// The wall clock in milliseconds since the Unix epoch.
     pub wall_ms: u64,
 }
 
 /// The result of reading a chunk of a snapshot.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Chunk {
-    /// The requested chunk of the snapshot was read successfully.
+    /// The chunk was read.
     Found {
         /// The snapshot that the chunk belongs to.
         name: SnapshotId,
-        /// The position of the chunk within the snapshot, counted from 0.
+        /// The zero-based chunk number.
         chunk: u64,
         /// The content of the snapshot chunk.
         bytes: Bytes,
     },
-    /// This snapshot or chunk does not exist (any more).
+    /// The snapshot or chunk no longer exists.
     Gone,
-    /// The requested chunk of the snapshot is damaged on the disk.
+    /// The chunk is corrupt on disk.
     Damaged,
 }
 
@@ -57,21 +57,20 @@ pub enum Input {
         /// The received message.
         message: PeerMessage,
     },
-    /// A local caller proposes a command. It is answered exactly once: by the applier or by `Effect::Respond`.
+    /// A local proposal. It gets exactly one response, from the applier or through `Effect::Respond`.
     Propose {
-        /// The ticket of the caller that waits for the answer.
+        /// Identifies the caller.
         ticket: Ticket,
         /// The command. Without a request id, the replica uses the node's own session.
         command: CommandEnvelope,
         /// Whether the caller wants a trace of the proposal (`ProposalResponse::trace`).
         explain: bool,
-        /// The caller's timeout in ticks, if that is shorter than the node's. The replica must know it, because only the replica knows whether
-        /// the proposal was ever sent.
+        /// The caller's timeout, if shorter than the node's. The replica enforces it because only it knows whether the proposal was sent.
         timeout_ticks: Option<u64>,
     },
-    /// A local caller wants a linearizable read. It is answered exactly once, by `Effect::Read` or `Effect::RejectRead`.
+    /// A local linearizable read. It leads to exactly one `Effect::Read` or `Effect::RejectRead`.
     Read {
-        /// The ticket of the caller that waits for the read.
+        /// Identifies the caller.
         ticket: Ticket,
     },
     /// All log writes up to the given write number are durable.
@@ -87,13 +86,13 @@ pub enum Input {
         through: Index,
         /// Outcomes that the replica must handle: of proposals that peers forwarded, and of the command that opens the node's own session.
         forwarded: Vec<(Ticket, crate::effect::ProposeResult)>,
-        /// The ids of the sessions for which local callers got the error `SessionUnknown` in this batch. Nearly always empty.
+        /// The sessions for which local callers got `SessionUnknown` in this batch.
         unknown_sessions: Vec<u128>,
-        /// The state hashes that the applier took during this batch. The replica compares them with the hashes of the peers.
+        /// The checksums taken during this batch.
         checksums: Vec<StateChecksum>,
         /// The feature level after the batch.
         level: Level,
-        /// When the state machine wants to be woken, in milliseconds since 1970.
+        /// When the state machine wants to be woken, in milliseconds since the Unix epoch.
         wake_at_ms: Option<u64>,
     },
     /// Entries were read back from the log.
@@ -108,7 +107,7 @@ pub enum Input {
         /// Identifies the snapshot by its last entry, size and checksum.
         name: SnapshotId,
     },
-    /// The snapshot of this node could not be written: the disk is full, or the state machine returned an error. Nothing has changed.
+    /// Writing a snapshot failed because the disk is full or the state machine returned an error.
     SnapshotFailed,
     /// Take a snapshot if the newest snapshot does not cover the index `through`.
     SnapshotWanted {
@@ -144,16 +143,16 @@ pub enum Input {
     ChunkDiskFull,
     /// A received snapshot chunk was invalid, or the complete snapshot does not match the description in its first chunk.
     ChunkInvalid,
-    /// A connection to a peer was opened. The peer has accepted this node and this node's current start number. Earlier messages may be lost.
+    /// A peer accepted a connection from this node. Earlier messages may have been lost.
     Connected {
         /// The peer that accepted the connection.
         peer: NodeId,
         /// The start number of this node that the peer accepted.
         start: u64,
     },
-    /// A peer refuses the connection, because it has seen a more recent start of this node. This node may run on an older copy of its data directory.
+    /// A peer rejected the connection because it has seen a newer start of this node, whose data directory may have been rolled back.
     StaleStart {
-        /// The peer that refuses the connection.
+        /// The peer.
         peer: NodeId,
         /// The newer start number of this node that the peer has seen.
         known: u64,
@@ -175,19 +174,18 @@ pub enum Input {
     },
     /// Start an election now (for tests and operators).
     Campaign,
-    /// A local caller sends a request about the cluster. It is answered exactly once, by `Effect::RespondAdmin`.
+    /// A local admin request. It leads to exactly one `Effect::RespondAdmin`.
     Admin {
-        /// The ticket of the caller that waits for the answer.
+        /// Identifies the caller.
         ticket: Ticket,
         /// The requested leadership transfer or membership change.
         request: AdminRequest,
     },
-    /// An operator's request was not sent to the leader, because the connection is down or its send queue is full.
+    /// An admin request could not be forwarded, because the link is down or its queue is full.
     AdminUnsent {
         /// The ticket of the request.
         ticket: Ticket,
     },
-    /// Whether a quorum of the members refuses this node's connections with the reason "not a member". If a node was removed while it was down, these
-    /// refusals tell it about its removal.
+    /// Whether a quorum rejects this node's connections as coming from a non-member. This is how a node learns that it was removed while it was down.
     RejectedAsNonMember(bool),
 }

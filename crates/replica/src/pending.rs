@@ -1,4 +1,4 @@
-//! The callers that wait for the leader: a table with the timeout of each, and the time at which its request is sent next.
+//! A table of pending requests, with their timeouts and retry schedule.
 
 use std::collections::{BTreeSet, VecDeque};
 
@@ -6,14 +6,14 @@ use quorate_raft::types::NodeId;
 
 use crate::input::Ticket;
 
-/// The sender of a request, which gets the answer.
+/// Where a request came from, and so where its response goes.
 #[derive(Copy, Clone, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub(crate) enum Origin {
     /// A local caller.
     Local(Ticket),
-    /// A peer that has forwarded its request here, because it believes that this node leads.
+    /// A peer that believes this node is the leader.
     Peer(NodeId, Ticket),
-    /// This node itself is the sender: it proposes the command that opens its own session.
+    /// This node, opening its own session.
     Node,
 }
 
@@ -23,22 +23,20 @@ impl Origin {
     }
 }
 
-/// A table of callers that wait for an answer. `T` is the type of their requests, for example a proposal. The key is a number that this node gives to
-/// each request.
+/// Pending requests, keyed by request number.
 #[derive(Debug)]
 pub(crate) struct PendingRequests<T> {
-    /// The callers, sorted by request number. If a caller is answered before an older caller, its slot becomes `None`. Invariant: the first slot is
-    /// not `None`.
+    /// Sorted by request number. A request that completes before an older one leaves `None`; the first slot is never `None`.
     slots: VecDeque<(u64, Option<Pending<T>>)>,
-    /// The number of callers that still wait for an answer.
+    /// The number of occupied slots.
     len: usize,
-    /// The requests to send to the leader: the tick at which each is due, and its number.
+    /// The send schedule, as (tick, request number).
     due: BTreeSet<(u64, u64)>,
-    /// No caller reaches its timeout before this tick.
+    /// No request times out before this tick.
     expiry: u64,
 }
 
-/// A caller that waits for an answer. It gets exactly one.
+/// A request that is owed exactly one response.
 #[derive(Debug)]
 pub(crate) struct Pending<T> {
     pub(crate) origin: Origin,
@@ -72,31 +70,31 @@ impl<T> PendingRequests<T> {
         Some(&mut self.slots[at].1)
     }
 
-    /// Adds a caller, whose request is to be sent from the tick `due` on.
+    /// Adds a request, to be sent at tick `due`.
     pub(crate) fn insert(&mut self, number: u64, origin: Origin, request: T, due: u64, deadline: u64) {
-        assert!(self.slots.back().is_none_or(|last| last.0 < number), "numbers only rise");
+        assert!(self.slots.back().is_none_or(|last| last.0 < number), "request numbers increase");
         self.slots.push_back((number, Some(Pending { origin, request, due, deadline })));
         self.len += 1;
         self.due.insert((due, number));
         self.expiry = self.expiry.min(deadline);
     }
 
-    /// Removes a caller, to be answered. `None` if it was answered before.
-    #[must_use = "a caller that is taken out must be answered"]
+    /// Removes a request. Returns `None` if it has already completed.
+    #[must_use = "a removed request is owed a response"]
     pub(crate) fn remove(&mut self, number: u64) -> Option<Pending<T>> {
         let caller = self.slot(number)?.take()?;
         self.len -= 1;
         self.slots.drain(..self.slots.iter().take_while(|slot| slot.1.is_none()).count());
         if self.slots.len() > 2 * self.len {
-            // Remove the empty slots of answered callers. Otherwise they would pile up while the oldest caller is still waiting.
+            // Otherwise empty slots pile up behind one slow request.
             self.slots.retain(|slot| slot.1.is_some());
         }
         self.due.remove(&(caller.due, number));
-        assert!(self.due.len() <= self.len, "only requests of waiting callers are sent");
+        assert!(self.due.len() <= self.len, "only pending requests are scheduled");
         Some(caller)
     }
 
-    /// Schedules request `number` to be sent (again) at `tick`, unless it is answered before.
+    /// Schedules a request to be sent at `tick`.
     pub(crate) fn send_at(&mut self, number: u64, tick: u64) {
         let Some(caller) = self.get_mut(number) else { return };
         let before = std::mem::replace(&mut caller.due, tick);
@@ -104,57 +102,56 @@ impl<T> PendingRequests<T> {
         self.due.insert((tick, number));
     }
 
-    /// Removes the earliest request that is due at `tick` from the send schedule, and returns its number. For a retry, the request must be scheduled again.
+    /// Takes the earliest due request off the schedule. It stays pending.
     pub(crate) fn next_to_send(&mut self, tick: u64) -> Option<u64> {
         self.due.first().filter(|(at, _)| *at <= tick)?;
         self.due.pop_first().map(|(_, number)| number)
     }
 
-    /// Returns the request number of each caller that has timed out. This function must scan all callers. With very many callers, it scans only every
-    /// few ticks and returns an empty list in between.
+    /// Returns the requests that have timed out. This scans the table, so a large table is scanned only every few ticks.
     pub(crate) fn expired(&mut self, tick: u64) -> Vec<u64> {
         if tick < self.expiry {
             return Vec::new();
         }
         let deadlines = self.slots.iter().filter_map(|slot| Some(slot.1.as_ref()?.deadline));
         let later = deadlines.filter(|deadline| *deadline > tick);
-        let pause = self.len as u64 / CALLERS_PER_TICK;
-        self.expiry = later.min().unwrap_or(u64::MAX).max(tick + pause);
+        let delay = self.len as u64 / SCANNED_PER_TICK;
+        self.expiry = later.min().unwrap_or(u64::MAX).max(tick + delay);
         self.all(|caller| caller.deadline <= tick)
     }
 
-    /// The request numbers of all callers that match `is_wanted`, in ascending order.
+    /// Returns the numbers of the matching requests in ascending order.
     pub(crate) fn all(&self, is_wanted: impl Fn(&Pending<T>) -> bool) -> Vec<u64> {
         let wanted = self.slots.iter().filter(|(_, caller)| caller.as_ref().is_some_and(&is_wanted));
         wanted.map(|(number, _)| *number).collect()
     }
 
-    /// The next tick at which a caller times out or a request is due to be sent. If no leader is known, only the timeouts count.
+    /// Returns the next tick at which a request times out or, given a leader, is due to be sent.
     pub(crate) fn next_tick(&self, has_leader: bool) -> Option<u64> {
         let due = self.due.first().filter(|_| has_leader).map(|(at, _)| *at);
         due.into_iter().chain((self.len > 0).then_some(self.expiry)).min()
     }
 }
 
-/// Limits the cost of scanning for timed-out callers: the pause between two scans is one tick for every `CALLERS_PER_TICK` waiting callers.
-const CALLERS_PER_TICK: u64 = 1_024;
+/// Timeout scans are one tick apart for each this many requests.
+const SCANNED_PER_TICK: u64 = 1_024;
 
 #[cfg(test)]
 mod tests {
     use super::{Origin, PendingRequests};
 
     #[test]
-    fn callers_are_found_despite_gaps_and_a_slow_one_keeps_few_slots() {
-        let mut callers = PendingRequests::default();
+    fn lookups_survive_gaps_and_a_slow_request_pins_few_slots() {
+        let mut requests = PendingRequests::default();
         let numbers: Vec<u64> = (1..100).filter(|number| number % 7 != 0).collect();
-        numbers.iter().for_each(|number| callers.insert(*number, Origin::Node, *number, 0, 9));
-        assert!([0, 7, 100].into_iter().all(|number| callers.get_mut(number).is_none()));
+        numbers.iter().for_each(|number| requests.insert(*number, Origin::Node, *number, 0, 9));
+        assert!([0, 7, 100].into_iter().all(|number| requests.get_mut(number).is_none()));
         for number in &numbers[1..] {
-            assert_eq!(callers.remove(*number).map(|caller| caller.request), Some(*number));
-            assert!(callers.remove(*number).is_none() && callers.slots.len() <= 2 * callers.len());
+            assert_eq!(requests.remove(*number).map(|caller| caller.request), Some(*number));
+            assert!(requests.remove(*number).is_none() && requests.slots.len() <= 2 * requests.len());
         }
-        callers.send_at(1, 5);
-        assert_eq!([4, 5, 5].map(|tick| callers.next_to_send(tick)), [None, Some(1), None]);
-        assert_eq!((callers.expired(8), callers.expired(9)), (vec![], vec![1]));
+        requests.send_at(1, 5);
+        assert_eq!([4, 5, 5].map(|tick| requests.next_to_send(tick)), [None, Some(1), None]);
+        assert_eq!((requests.expired(8), requests.expired(9)), (vec![], vec![1]));
     }
 }

@@ -1,8 +1,6 @@
-//! One member of the cluster without its I/O: the Raft protocol, and the callers that wait for its decisions.
+//! The [`Replica`]: the Raft core, and the requests that wait on it.
 //!
-//! Every turn has the same shape: one `begin_turn`, any number of `step`s, one `drain`. `step` only records an input. `drain` sends queued
-//! proposals and read requests to the leader, asks the protocol once for everything that changed in this turn, and hands committed entries to the
-//! applier. So all inputs of a turn share one write, one message to each peer and one batch for the applier.
+//! A turn is one `begin_turn`, any number of `step`s, and one `drain`. `step` only records an input; `drain` turns everything that changed into effects. All inputs of a turn therefore share one log write, one message per peer and one batch for the applier.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::fmt;
@@ -32,27 +30,23 @@ use crate::status::{ReplicaMetrics, ReplicaStatus};
 use crate::trace::leader::CommittedTrace;
 use crate::wire::{ForwardResponse, PeerMessage};
 
-/// One member of the cluster without its I/O.
+/// One member of the cluster, without I/O.
 ///
-/// The replica answers each local proposal and each local read exactly once. All numbers that it gives to others (core tickets, tickets in
-/// forwarded messages, read requests) come from one counter that only rises. So a late answer can never be taken for the answer to another
-/// request.
+/// Every local request gets exactly one response. All request numbers come from a single increasing counter, so a late response can never be mistaken for another request's.
 pub struct Replica {
     pub(crate) config: ReplicaConfig,
     pub(crate) raft: Raft,
     pub(crate) now: Now,
     /// Ticks since the start.
     pub(crate) tick: u64,
-    /// The most recently allocated request number. Each proposal and each operator request gets its own. Reads that ask for a read index together share one.
+    /// The last request number allocated.
     number: u64,
-    /// The state of the random number generator for pauses between retries. Safety does not depend on it.
+    /// The generator state for retry jitter.
     jitter: u64,
-    /// Unanswered proposals.
     pub(crate) proposals: Proposals,
-    /// The leader was overloaded a moment ago: until this tick, new proposals of local callers are refused.
+    /// New local proposals are rejected until this tick, because the leader reported overload.
     pub(crate) leader_overloaded_until: u64,
-    /// The proposals that wait in this node's log, as (log index, proposal number), sorted by index. A later leader may overwrite their entries. The
-    /// replica detects an overwritten entry when its index is handed to the applier, is appended again, or lies beyond the end of the log.
+    /// Proposals in this node's log, as (index, request number), sorted by index. An overwritten entry is detected when its index is dispatched, appended again, or truncated.
     pub(crate) waiters: VecDeque<(Index, u64)>,
     pub(crate) reads: Reads,
     pub(crate) apply: ApplyQueue,
@@ -63,32 +57,28 @@ pub struct Replica {
     pub(crate) fetch_reported_tick: u64,
     /// The snapshots that peers fetch from this node.
     pub(crate) snapshot_server: SnapshotServer,
-    /// The ids of the proposals for which this node records a trace. `update_traces` removes the ids of answered proposals.
+    /// The request numbers of traced proposals.
     pub(crate) traced: Vec<u64>,
-    /// The unfinished distributed traces of committed proposals. A trace stays here until it is passed to the runtime in `Effect::Traced`.
+    /// Traces of committed proposals that still await acknowledgements.
     pub(crate) committed_traces: Vec<CommittedTrace>,
     /// The term in which this node led at the end of the last turn.
     leading: Option<Term>,
     /// The last known leader and its term.
     leader: Option<(NodeId, Term)>,
-    /// A quorum of the members refuses the connections of this node, because it is no member any more.
+    /// Whether a quorum rejects this node's connections as coming from a non-member.
     is_rejected: bool,
-    /// Answers for peers. They are sent together at the end of the turn.
+    /// Responses to peers, sent together at the end of the turn.
     responses: BTreeMap<NodeId, Vec<(Ticket, ForwardResponse)>>,
-    /// Compares the state hashes of this node with those of its peers, to detect diverged state machines.
     divergence: DivergenceDetector,
     /// The feature level after the last applied entry. 0 if nothing was applied since the start.
     pub(crate) level: Level,
-    /// The earliest tick for the next proposal to raise the feature level. The pause gives the previous proposal time to be applied.
+    /// The earliest tick for proposing a feature level again.
     pub(crate) level_not_before: u64,
-    /// The timer of the state machine.
     pub(crate) timer: Timer,
-    /// The peers that have accepted a connection from this process, each with the start number that this node sent in that handshake.
+    /// The start number that each peer last accepted from this process.
     accepted_by: BTreeMap<NodeId, u64>,
-    /// The highest start number for which this node has marked its data directory as outdated. The number comes from a peer that refused the connection
-    /// because it had seen a newer start of this node.
+    /// The highest start number, reported by a peer, for which this node has recorded a rollback.
     marked_for: u64,
-    /// Unanswered requests of operators.
     pub(crate) admin_requests: PendingRequests<AdminCall>,
     pub(crate) effects: Vec<Effect>,
     pub(crate) metrics: ReplicaMetrics,
@@ -101,10 +91,11 @@ impl fmt::Debug for Replica {
 }
 
 impl Replica {
-    /// A replica over the protocol state `raft`. The applier starts from the newest snapshot, or before the first entry if there is none.
+    /// Creates a replica. The applier must start from the newest snapshot, if there is one.
     ///
     /// # Panics
-    /// If the settings are not valid ([`ReplicaConfig::validate`]).
+    ///
+    /// Panics if `config` fails [`ReplicaConfig::validate`].
     pub fn new(config: ReplicaConfig, raft: Raft) -> Replica {
         let checked = config.validate();
         assert!(checked.is_ok(), "the replica's settings are valid: {checked:?}");
@@ -147,10 +138,11 @@ impl Replica {
         }
     }
 
-    /// Replaces the empty protocol state of a node that had no cluster yet. Callers that wait for a leader keep waiting.
+    /// Replaces the empty Raft state of a node that has just been bootstrapped. Pending requests keep waiting for a leader.
     ///
     /// # Panics
-    /// If this replica has a log already, or `raft` starts from a snapshot.
+    ///
+    /// Panics if this replica already has a log, or `raft` starts from a snapshot.
     pub fn on_bootstrapped(&mut self, raft: Raft) {
         assert!(self.raft.last().index == Index(0), "a node is bootstrapped once");
         assert!(raft.snapshot().index == Index(0), "a new log has no snapshot");
@@ -162,7 +154,7 @@ impl Replica {
     /// # Panics
     /// If the monotonic clock went back.
     pub fn begin_turn(&mut self, now: Now) {
-        assert!(now.monotonic_us >= self.now.monotonic_us, "the monotonic clock never falls");
+        assert!(now.monotonic_us >= self.now.monotonic_us, "the monotonic clock never goes back");
         self.now = now;
         self.raft.set_wall_clock(now.wall_ms);
         self.raft.step(ready::Input::Clock { monotonic_us: now.monotonic_us });
@@ -180,7 +172,7 @@ impl Replica {
             Input::Persisted(number) => self.raft.step(ready::Input::Persisted(number)),
             Input::DiskFull { from } => self.raft.step(ready::Input::DiskFull { from }),
             Input::Applied { through, forwarded, unknown_sessions, checksums, level, wake_at_ms } => {
-                assert!(level.includes(self.level), "the feature level never falls");
+                assert!(level.includes(self.level), "the feature level never decreases");
                 self.level = level;
                 self.timer.on_applied(through, wake_at_ms);
                 self.on_applied(through, forwarded, &unknown_sessions);
@@ -235,7 +227,7 @@ impl Replica {
         }
     }
 
-    /// Ends a turn. Returns the effects that the runtime must carry out, in this order.
+    /// Ends a turn and returns the effects to execute, in order.
     pub fn drain(&mut self) -> Vec<Effect> {
         self.check_leader_change();
         self.send_proposals();
@@ -258,11 +250,11 @@ impl Replica {
         std::mem::take(&mut self.effects)
     }
 
-    /// The next turn is due after this many ticks at the latest, even without an input. At least 1.
+    /// Returns the most ticks that may pass before the next turn, at least 1.
     pub fn next_deadline_ticks(&self) -> u64 {
         let has_leader = self.raft.leader().is_some();
         let due = [
-            self.proposals.callers.next_tick(has_leader),
+            self.proposals.requests.next_tick(has_leader),
             self.admin_requests.next_tick(has_leader),
             self.reads.next_tick(self.tick),
             self.next_snapshot_tick(),
@@ -272,7 +264,7 @@ impl Replica {
         own.min(self.raft.next_deadline_ticks()).max(1)
     }
 
-    /// The protocol state, read only.
+    /// The Raft core.
     pub fn raft(&self) -> &Raft {
         &self.raft
     }
@@ -295,7 +287,7 @@ impl Replica {
         }
     }
 
-    /// The size of the commands that local callers wait for.
+    /// The command bytes in pending local proposals.
     pub fn pending_bytes(&self) -> usize {
         self.proposals.bytes
     }
@@ -305,17 +297,16 @@ impl Replica {
         &self.metrics
     }
 
-    /// Allocates a unique request number, by which the answer is later matched to the request.
     pub(crate) fn next_number(&mut self) -> u64 {
         self.number += 1;
         self.number
     }
 
-    /// The tick at which a refused request is tried again.
+    /// Returns the tick for retrying a rejected request, with jitter.
     pub(crate) fn next_retry_tick(&mut self) -> u64 {
-        let pause = self.config.retry_delay_ticks;
-        self.jitter = mix(self.jitter, pause);
-        self.tick + pause + self.jitter % pause.saturating_add(1)
+        let delay = self.config.retry_delay_ticks;
+        self.jitter = mix(self.jitter, delay);
+        self.tick + delay + self.jitter % delay.saturating_add(1)
     }
 
     /// The last known leader, even if it does not lead any more.
@@ -323,8 +314,7 @@ impl Replica {
         self.leader.map(|(leader, _)| leader)
     }
 
-    /// Whether this node was removed from the cluster, according to its log or to the peers that refuse its connections. A removed leader still
-    /// counts as a member until it has handed over.
+    /// Whether this node was removed, according to its log or to a quorum of peers. A removed leader counts as a member until it steps down.
     pub fn is_removed(&self) -> bool {
         !self.is_leader() && (self.raft.was_removed() || self.is_rejected)
     }
@@ -333,13 +323,12 @@ impl Replica {
         self.raft.role() == Role::Leader
     }
 
-    /// Whether this node is the leader, and was elected before the current turn. Only then does it accept requests from peers: a request that arrives
-    /// in the turn of the election cannot be meant for the new term.
+    /// Whether this node was elected before the current turn. A peer's request that arrives in the turn of the election cannot be meant for the new term.
     pub(crate) fn leads_since_last_turn(&self) -> bool {
         self.is_leader() && self.leading == Some(self.raft.term())
     }
 
-    /// Queues an answer for a peer. All answers of a turn go into one message.
+    /// Queues a response to a peer until the end of the turn.
     pub(crate) fn respond(&mut self, peer: NodeId, ticket: Ticket, response: ForwardResponse) {
         self.responses.entry(peer).or_default().push((ticket, response));
     }
@@ -348,20 +337,17 @@ impl Replica {
         self.effects.push(Effect::Send { to, message });
     }
 
-    /// Handles a peer's refusal of the connection. The peer has seen a newer start of this node, with the start number `known`. Either this node runs
-    /// on an older copy of its data directory, or a second process has started on a copy.
+    /// Handles a peer that has seen a newer start (`known`) of this node. Either the data directory was rolled back, or a second process runs on a copy of it.
     ///
-    /// 1. On the first refusal, the node only marks itself as behind: it may lack entries that it has acknowledged.
-    /// 2. The node acts on a further refusal if the mark is on disk, or if the node has caught up since it set the mark for this `known`. If the peer
-    ///    accepted this process earlier, this process stops, because a second process has replaced it. Otherwise this process takes a start number
-    ///    above `known`.
+    /// 1. On the first rejection, the node only records the rollback: it may lack entries that it acknowledged.
+    /// 2. It acts on a later rejection, once that record is durable or the node has caught up since. If the peer accepted this process before, another one has replaced it and it stops. Otherwise it raises its start number above `known`.
     ///
-    /// Catching up with the leader clears the mark. So if step 2 always required the mark, the node could repeat step 1 forever.
+    /// Catching up clears the record, so without that second condition the node could repeat step 1 forever.
     fn on_stale_start(&mut self, peer: NodeId, known: u64) {
         let accepted = self.accepted_by.get(&peer).copied();
         let has_caught_up = !self.raft.is_rolled_back() && known <= self.marked_for;
         if accepted.is_some_and(|accepted| accepted > known) {
-            // The refusal is outdated: the peer has since accepted this node with a higher start number.
+            // Stale: the peer has since accepted a higher start number.
         } else if !self.raft.is_durably_rolled_back() && !has_caught_up {
             self.marked_for = self.marked_for.max(known);
             self.raft.step(ready::Input::RollbackDetected);
@@ -465,8 +451,7 @@ impl Replica {
         }
     }
 
-    /// Turns the protocol's output into effects. Messages that need no durable write are sent before the write, so that the disks of the peers
-    /// work in parallel with this one (thesis 10.2.1).
+    /// Turns Raft's output into effects. Messages that promise nothing go out before the write, so that the peers' disks work in parallel with this one (thesis 10.2.1).
     fn handle_ready(&mut self, ready: Ready) {
         if !ready.messages.is_empty() || ready.write.is_some() {
             self.effects.reserve(ready.messages.len() + EFFECTS_SPARE_LEN);
@@ -520,20 +505,20 @@ impl Replica {
             self.on_admin_finished(number, end);
         }
         self.apply.on_apply_through(ready.apply_through);
-        for fact in ready.events {
-            if fact == RaftEvent::WritesPaused {
+        for event in ready.events {
+            if event == RaftEvent::WritesPaused {
                 // The disk is full: compact the log up to the last snapshot now, and request a new snapshot to compact more.
                 self.snapshot_policy.on_full();
                 self.compact_log();
             }
-            if let RaftEvent::SteppedDown { reason, .. } = &fact {
+            if let RaftEvent::SteppedDown { reason, .. } = &event {
                 *self.metrics.stepped_down.entry(reason).or_default() += 1;
             }
-            self.effects.push(Effect::RaftEvent(fact));
+            self.effects.push(Effect::RaftEvent(event));
         }
     }
 
-    /// Hands committed entries to the applier until it has its maximum of batches.
+    /// Dispatches committed entries to the applier, up to its in-flight limit.
     fn dispatch_committed(&mut self) {
         while let Some((from, through)) = self.apply.next(&self.config) {
             let max_bytes = self.config.max_apply_batch_bytes;
@@ -549,7 +534,7 @@ impl Replica {
         }
     }
 
-    /// Hands one batch to the applier, together with the callers that wait for its entries.
+    /// Dispatches one batch, along with its waiters.
     fn dispatch_batch(&mut self, entries: Vec<Entry>) {
         let (first, last) = match (entries.first(), entries.last()) {
             (Some(first), Some(last)) => (first.id.index, last.id.index),
@@ -588,7 +573,7 @@ impl Replica {
 
     fn on_checksums(&mut self, from: NodeId, checksums: Vec<StateChecksum>) {
         let (membership, node) = (self.raft.membership(), self.raft.node());
-        // A peer that was down or lagging has missed this node's hashes, and would never learn that it has diverged.
+        // A peer that was down or lagging missed this node's checksums, and would never learn that it has diverged.
         let mismatches =
             if from == node { Vec::new() } else { self.divergence.mismatches(node, from, &checksums) };
         if !mismatches.is_empty() {
@@ -598,7 +583,6 @@ impl Replica {
             .extend(self.divergence.on_checksums(&membership, node, from, checksums).map(Effect::Diverged));
     }
 
-    /// Sends this node's new state hashes to all other members.
     fn send_checksums(&mut self) {
         let Some(checksums) = self.divergence.take_due(self.tick) else { return };
         let node = self.raft.node();
@@ -607,7 +591,7 @@ impl Replica {
         }
     }
 
-    /// Sends the queued answers to forwarded requests: one message to each peer, or several if the answers exceed `max_forward_bytes`.
+    /// Sends the queued responses, in messages of about `max_forward_bytes`.
     fn send_responses(&mut self) {
         for (peer, mut responses) in std::mem::take(&mut self.responses) {
             while !responses.is_empty() {
@@ -624,5 +608,5 @@ impl Replica {
     }
 }
 
-/// Extra capacity that a turn reserves in the list of effects, in addition to one slot for each message.
+/// Effects to reserve per turn, in addition to one per message.
 const EFFECTS_SPARE_LEN: usize = 3;

@@ -2,19 +2,32 @@
 
 use bytes::Bytes;
 
-/// The id that makes a proposal exactly-once: a repeated proposal with the same id gets the first answer.
+/// Makes a proposal idempotent: a retry with the same id gets the first attempt's reply and is not applied again.
+///
+/// Keys are the simplest choice. Sessions suit high request rates, because acknowledged replies are freed immediately.
+///
+/// # Examples
+///
+/// ```
+/// # mod quorate { pub use quorate_replica::request::*; }
+/// use quorate::RequestId;
+///
+/// let by_key = RequestId::Key("order-1042/pay".into());
+/// // The third request of session 7, whose client has received the first two replies.
+/// let by_session = RequestId::Session { session: 7, sequence: 3, acknowledged: 2 };
+/// ```
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
 pub enum RequestId {
-    /// A request of a session. The session must be open.
+    /// A request in an open session.
     Session {
         /// The session id. The client chooses it at random or derives it from its input; for example, an import derives it from the imported file.
         session: u128,
-        /// The number of the request in its session, from 1. Requests may arrive in any order. Each number is used for one command only.
+        /// The request's number within the session, starting at 1. Requests may arrive in any order.
         sequence: u64,
         /// The client has received all replies up to this sequence, so the cluster may delete them. 0: none.
         acknowledged: u64,
     },
-    /// A key of 1 to 64 bytes, for clients without a session. The cluster keeps a limited number of keys.
+    /// An idempotency key of 1 to 64 bytes. The cluster retains a limited number of keys.
     Key(Bytes),
 }
 
@@ -40,14 +53,12 @@ pub enum CommandKind {
     Wake,
 }
 
-/// A command as it is stored in the log: the body and its metadata. All fields but the body are optional. A version that does not know a field
-/// skips it.
+/// A command as stored in the log: the application's bytes and optional metadata.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct CommandEnvelope {
     /// The kind of the command.
     pub kind: CommandKind,
-    /// The id that lets the cluster recognise retries, so that the command is applied only once. If this is `None`, the node generates an id from its
-    /// own session.
+    /// The id for deduplicating retries. If `None`, the node assigns one from its own session.
     pub request_id: Option<RequestId>,
     /// The principal whose share of the tables holds the key or session of this request.
     pub principal: PrincipalId,
@@ -57,8 +68,7 @@ pub struct CommandEnvelope {
     pub trace: Option<String>,
     /// The W3C baggage of a sampled proposal.
     pub baggage: Option<String>,
-    /// For requests with a key: the time between the client's first attempt and this attempt, in milliseconds; 0 for the first attempt. The age tells
-    /// the cluster whether an earlier attempt may have been applied and its key evicted since.
+    /// For keyed requests, the milliseconds since the client's first attempt. It tells the cluster whether the key may have been evicted since.
     pub age_ms: u64,
     /// Whether a node generated the request id because the caller gave none. The state machine does not see a generated id.
     pub node_session: bool,

@@ -151,7 +151,7 @@ pub struct Context {
     pub actor: Option<String>,
     /// The request id supplied by the caller. Ids that a node generated are not exposed.
     pub request_id: Option<RequestId>,
-    /// The cluster's feature level. It rises once all members support a higher one, and never falls.
+    /// The cluster's feature level. It rises once all members support a higher one, and never decreases.
     pub level: u16,
 }
 

@@ -9,21 +9,21 @@ use quorate_raft::types::Index;
 /// The status of a replica.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct ReplicaStatus {
-    /// The status of the Raft protocol.
+    /// The status of the Raft core.
     pub raft: Status,
     /// Entries up to this index may be applied: they are committed, and durable on this node.
     pub apply_through: Index,
-    /// Entries up to this index were handed to the applier.
+    /// Entries up to this index were dispatched to the applier.
     pub dispatched_through: Index,
     /// Entries up to this index were applied.
     pub applied_through: Index,
-    /// Unanswered proposals of local callers.
+    /// Pending local proposals.
     pub pending_len: usize,
-    /// The size of the commands in unanswered proposals of local callers, in bytes.
+    /// The command bytes in pending local proposals.
     pub pending_bytes: usize,
-    /// Unanswered proposals of peers at this node.
+    /// Pending proposals forwarded by peers.
     pub forwarded_len: usize,
-    /// Unanswered reads of local callers.
+    /// Pending local reads.
     pub reads_len: usize,
     /// The number of batches at the applier.
     pub apply_inflight: usize,
@@ -35,42 +35,42 @@ pub struct ReplicaStatus {
     pub metrics: ReplicaMetrics,
 }
 
-/// Counters since the start of the process. They never fall.
+/// Counters since the process started.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct ReplicaMetrics {
-    /// Proposals of local callers that were accepted.
+    /// Local proposals admitted.
     pub proposals_admitted: u64,
-    /// Proposals of local callers whose entry was committed in this node's log and applied here.
+    /// Local proposals appended and applied on this node.
     pub proposals_applied_here: u64,
-    /// Proposals of local callers that this node forwarded, and whose reply came from the leader.
+    /// Local proposals that were forwarded and got their reply from the leader.
     pub proposals_applied_by_leader: u64,
-    /// Proposals of local callers that were refused because a queue or limit was full.
+    /// Local proposals that failed with `Overloaded`.
     pub rejected_overloaded: u64,
-    /// Proposals of local callers that were refused because the disk of this node is full.
+    /// Local proposals that failed with `DiskFull`.
     pub rejected_disk_full: u64,
-    /// Proposals of local callers that were never sent, because no leader was known.
+    /// Local proposals that failed with `NoLeader`.
     pub rejected_no_leader: u64,
-    /// Proposals of local callers that timed out, with an unknown outcome.
+    /// Local proposals that failed with `TimedOut`.
     pub rejected_timed_out: u64,
-    /// Proposals of local callers that were refused for a reason without its own counter, for example because the command was too large.
+    /// Local proposals that failed with any other error.
     pub rejected_other: u64,
-    /// Retries of proposals after a refusal, a lost message, a change of the leadership or a replaced entry.
+    /// Proposal retries, for any reason.
     pub proposals_retried: u64,
     /// Proposals sent to a leader. Each attempt counts.
     pub forwards_sent: u64,
     /// Proposals that peers forwarded to this node.
     pub forwards_received: u64,
-    /// The number of reads that this node has served for local callers.
+    /// Local reads served.
     pub reads_served: u64,
-    /// The number of reads (local or forwarded by peers) for which this node used its leader lease instead of a round of heartbeats.
+    /// Local and forwarded reads confirmed by this node's lease.
     pub reads_by_lease: u64,
-    /// Reads (local or forwarded by peers) for which this node confirmed its leadership with a round of heartbeats.
+    /// Local and forwarded reads confirmed by a round of heartbeats.
     pub reads_by_round: u64,
-    /// The number of read requests from local callers that this node has refused.
+    /// Local reads that failed.
     pub reads_rejected: u64,
-    /// Entries handed to the applier.
+    /// Entries dispatched to the applier.
     pub entries_dispatched: u64,
-    /// Batches handed to the applier.
+    /// Batches dispatched to the applier.
     pub batches_dispatched: u64,
     /// How often this node lost the leadership, by reason.
     pub stepped_down: BTreeMap<&'static str, u64>,
@@ -88,10 +88,9 @@ pub struct ReplicaMetrics {
     pub snapshot_bytes_sent: u64,
     /// Bytes of snapshots received from peers.
     pub snapshot_bytes_received: u64,
-    /// The latency of local proposals. It starts when this node accepts the proposal. It ends when the committed entry is handed to the applier, or
-    /// when the leader's reply to the forwarded proposal arrives.
+    /// The time from admitting a local proposal until its entry is dispatched to the applier or the leader's reply arrives.
     pub commit_latency_us: Histogram,
-    /// The time from handing a batch to the applier until it is applied.
+    /// The time from dispatching a batch until it is applied.
     pub apply_latency_us: Histogram,
 }
 
@@ -101,7 +100,7 @@ pub struct ReplicaMetrics {
 pub struct Histogram {
     /// The number of durations in each bucket.
     pub buckets: [u64; Histogram::BUCKETS],
-    /// The sum of all durations that were added to this histogram, in microseconds.
+    /// The sum of all observations in microseconds.
     pub sum_us: u64,
 }
 
@@ -116,12 +115,12 @@ impl Histogram {
         self.sum_us = self.sum_us.saturating_add(us);
     }
 
-    /// The number of counted durations.
+    /// Returns the number of observations.
     pub fn count(&self) -> u64 {
         self.buckets.iter().sum()
     }
 
-    /// The upper bound of bucket `n` in microseconds, not included. `None` for the last bucket.
+    /// Returns the exclusive upper bound of bucket `n` in microseconds, or `None` for the last bucket.
     pub fn bound_us(n: usize) -> Option<u64> {
         if n + 1 < Histogram::BUCKETS { Some(1 << n) } else { None }
     }

@@ -1,4 +1,4 @@
-//! Reads the files of a TLS directory and checks certificates.
+//! Loads a TLS directory and builds the rustls configurations from it.
 
 use std::io::Read as _;
 use std::path::Path;
@@ -21,7 +21,7 @@ use crate::expiry::Expiry;
 use crate::name::{Holder, Name};
 use crate::tls::PeerCertificate;
 
-/// Why a directory of certificates cannot be used, with advice for the operator.
+/// Why a TLS directory or certificate cannot be used. The message includes advice for the operator.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
 #[error("{0}")]
 pub struct TlsError(pub(crate) String);
@@ -49,7 +49,7 @@ pub(crate) struct NodeConfigs {
     pub(crate) from_clients: Arc<ServerConfig>,
 }
 
-/// The certificate authority that signs all certificates of the cluster.
+/// The CAs in `ca.crt`.
 #[derive(Clone, Debug)]
 pub(crate) struct TrustStore {
     roots: Arc<RootCertStore>,
@@ -71,13 +71,13 @@ impl Files {
 /// Reads a small file.
 fn read(path: &Path) -> Result<Vec<u8>, TlsError> {
     let invalid = |what: String| {
-        TlsError(format!("{}: {what}; `quorate cert` makes the files of a TLS directory", path.display()))
+        TlsError(format!("{}: {what}; create the TLS files with `quorate cert`", path.display()))
     };
     let file = std::fs::File::open(path).map_err(|error| invalid(error.to_string()))?;
     let mut bytes = Vec::new();
     file.take(MAX_FILE_BYTES + 1).read_to_end(&mut bytes).map_err(|error| invalid(error.to_string()))?;
     if bytes.len() as u64 > MAX_FILE_BYTES {
-        return Err(invalid(format!("it has more than {MAX_FILE_BYTES} bytes")));
+        return Err(invalid(format!("larger than {MAX_FILE_BYTES} bytes")));
     }
     Ok(bytes)
 }
@@ -85,14 +85,13 @@ fn read(path: &Path) -> Result<Vec<u8>, TlsError> {
 /// The certificates in a file.
 fn certificates(bytes: &[u8], file: &str) -> Result<Vec<CertificateDer<'static>>, TlsError> {
     let found = CertificateDer::pem_slice_iter(bytes).collect::<Result<Vec<_>, _>>();
-    let found =
-        found.map_err(|error| TlsError(format!("{file} is not a certificate in PEM form: {error}")))?;
-    if found.is_empty() { Err(TlsError(format!("{file} holds no certificate"))) } else { Ok(found) }
+    let found = found.map_err(|error| TlsError(format!("{file} is not a PEM certificate: {error}")))?;
+    if found.is_empty() { Err(TlsError(format!("{file} contains no certificate"))) } else { Ok(found) }
 }
 
 fn own_key(bytes: &[u8]) -> Result<PrivateKeyDer<'static>, TlsError> {
     let key = PrivateKeyDer::from_pem_slice(bytes)
-        .map_err(|error| TlsError(format!("{KEY_FILE} is not a private key in PEM form: {error}")))?;
+        .map_err(|error| TlsError(format!("{KEY_FILE} is not a PEM private key: {error}")))?;
     match provider().key_provider.load_private_key(key.clone_key()) {
         Ok(_) => Ok(key),
         Err(_) => {
@@ -131,7 +130,7 @@ impl ClientTls {
         Ok(ClientTls(Arc::new(builder.with_root_certificates(trusted).with_no_client_auth())))
     }
 
-    /// The settings for the TLS library.
+    /// Returns the rustls configuration.
     pub fn config(&self) -> ClientConfig {
         (*self.0).clone()
     }
@@ -192,7 +191,7 @@ fn certificate_error(why: &str) -> TlsError {
 #[expect(clippy::needless_pass_by_value, reason = "for `map_err`")]
 fn config_error(error: Error) -> TlsError {
     if matches!(error, Error::InconsistentKeys(_)) {
-        return TlsError(format!("{KEY_FILE} does not belong to {CERTIFICATE_FILE}"));
+        return TlsError(format!("{KEY_FILE} does not match {CERTIFICATE_FILE}"));
     }
     TlsError(format!("{CERTIFICATE_FILE} and {KEY_FILE} cannot be used: {}", describe(&error)))
 }
@@ -202,14 +201,14 @@ impl NodeConfigs {
     pub(crate) fn new(files: Files) -> Result<NodeConfigs, TlsError> {
         let Some((chain, key)) = &files.own else {
             return Err(TlsError(format!(
-                "a node needs {CERTIFICATE_FILE} and {KEY_FILE} beside {CA_FILE}; `quorate cert node` makes them"
+                "a node needs {CERTIFICATE_FILE} and {KEY_FILE} in addition to {CA_FILE}; create them with `quorate cert node`"
             )));
         };
         let trust = Arc::new(TrustStore::new(&files.ca)?);
         let own_chain = certificates(chain, CERTIFICATE_FILE)?;
         if let Ok(Name { holder: holder @ Holder::Client(_), .. }) = name_in(&own_chain) {
             return Err(TlsError(format!(
-                "{CERTIFICATE_FILE} is for {holder}, and a node needs its own: give it the directory that `quorate cert node` makes"
+                "{CERTIFICATE_FILE} is for {holder}, not for a node; create a node certificate with `quorate cert node`"
             )));
         }
         let own = name_in(&own_chain).map_err(|why| certificate_error(&why))?;
@@ -260,7 +259,7 @@ impl TrustStore {
         Ok(TrustStore { roots, provider, clients })
     }
 
-    /// Checks that a server's certificate is signed by this certificate authority and is valid at the time `now`.
+    /// Checks that a server's certificate is signed by a trusted CA and valid at `now`.
     pub(crate) fn check_server(&self, chain: &[CertificateDer<'_>], now: UnixTime) -> Result<(), Error> {
         let (own, others) = chain.split_first().ok_or(Error::NoCertificatesPresented)?;
         let algorithms = self.provider.signature_verification_algorithms.all;
@@ -268,7 +267,7 @@ impl TrustStore {
         verify_server_cert_signed_by_trust_anchor(&own, &self.roots, others, now, algorithms)
     }
 
-    /// Checks that this authority has signed the certificate of a client, and that it is valid at `now`.
+    /// Checks that a client's certificate is signed by a trusted CA and valid at `now`.
     pub(crate) fn check_client(&self, chain: &[CertificateDer<'_>], now: UnixTime) -> Result<(), Error> {
         let (own, others) = chain.split_first().ok_or(Error::NoCertificatesPresented)?;
         self.clients.verify_client_cert(own, others, now).map(|_| ())
@@ -511,21 +510,21 @@ pub(crate) fn describe(error: &Error) -> String {
         Error::InvalidMessage(_) => return "the other side does not use TLS".into(),
         Error::AlertReceived(alert) => {
             let hint = alert_hint(*alert);
-            return format!("the other side refuses the certificate or the connection ({alert:?}){hint}");
+            return format!("the other side rejected the certificate or the connection ({alert:?}){hint}");
         }
-        Error::NoCertificatesPresented => return "the other side shows no certificate".into(),
+        Error::NoCertificatesPresented => return "the other side presented no certificate".into(),
         other => return other.to_string(),
     };
     match invalid {
         Invalid::Expired | Invalid::ExpiredContext { .. } => {
-            "the certificate has expired; `quorate cert` makes a new one".into()
+            "the certificate has expired; issue a new one with `quorate cert`".into()
         }
         Invalid::NotValidYet | Invalid::NotValidYetContext { .. } => {
-            "the certificate is not valid yet; check the clocks of both machines".into()
+            "the certificate is not valid yet; check the clocks of both hosts".into()
         }
-        // `BadSignature` occurs if another authority with the same name has signed the certificate.
+        // `BadSignature` occurs if another CA with the same name has signed the certificate.
         Invalid::UnknownIssuer | Invalid::BadSignature => {
-            format!("the authority in {CA_FILE} has not signed the certificate")
+            format!("the certificate is not signed by the CA in {CA_FILE}")
         }
         Invalid::InvalidPurposeContext { required, .. } => {
             let is_client = *required == rustls::ExtendedKeyPurpose::ClientAuth;
@@ -577,7 +576,7 @@ fn alert_hint(alert: rustls::AlertDescription) -> &'static str {
 const TLS13_ONLY: &[&rustls::SupportedProtocolVersion] = &[&version::TLS13];
 /// The keys that `ring` can both sign and verify with.
 const KEY_TYPES: &str = "ECDSA P-256 or P-384, Ed25519, or RSA with 2048 to 4096 bits";
-/// The certificate of the authority.
+/// The CA certificate.
 pub(crate) const CA_FILE: &str = "ca.crt";
 /// The file with the certificate of this node or client.
 pub(crate) const CERTIFICATE_FILE: &str = "tls.crt";

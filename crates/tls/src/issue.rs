@@ -1,4 +1,4 @@
-//! Makes certificates: an authority for a cluster, and one certificate for each node and client.
+//! Creates a CA for a cluster, and certificates for its nodes and clients.
 
 use std::fmt;
 use std::fs::{self, OpenOptions, Permissions};
@@ -34,10 +34,11 @@ impl fmt::Debug for CertificateAuthority {
 }
 
 impl CertificateAuthority {
-    /// Makes a new authority, and writes `ca.crt` and `ca.key` into `directory`.
+    /// Creates a CA and writes `ca.crt` and `ca.key` to `directory`.
     ///
     /// # Errors
-    /// If the directory has an authority already, or cannot be written.
+    ///
+    /// Fails if `domain` is invalid, or the directory already has a CA or cannot be written.
     pub fn create(directory: &Path, domain: &str) -> Result<CertificateAuthority, TlsError> {
         if !is_valid_label(domain) {
             return Err(TlsError(format!(
@@ -49,7 +50,7 @@ impl CertificateAuthority {
             [CA_KEY_FILE, CA_FILE].iter().find(|file| directory.join(file).symlink_metadata().is_ok())
         {
             return Err(TlsError(format!(
-                "{} holds an authority already ({file}); a new one would make all its certificates invalid",
+                "{} already contains a CA ({file}); a new one would invalidate all its certificates",
                 directory.display()
             )));
         }
@@ -62,15 +63,16 @@ impl CertificateAuthority {
         Ok(CertificateAuthority { domain: domain.to_owned(), certificate, issuer: Issuer::new(params, key) })
     }
 
-    /// Loads the certificate authority from `ca.crt` and `ca.key` in `directory`.
+    /// Loads the CA from `ca.crt` and `ca.key` in `directory`.
     ///
     /// # Errors
-    /// If the directory holds no valid authority.
+    ///
+    /// Fails if the files are missing, or were not written by [`create`](Self::create).
     pub fn open(directory: &Path) -> Result<CertificateAuthority, TlsError> {
         let read = |name: &str| {
             fs::read_to_string(directory.join(name)).map_err(|error| {
                 let path = directory.join(name);
-                TlsError(format!("{}: {error}; `quorate cert init` makes an authority", path.display()))
+                TlsError(format!("{}: {error}; create a CA with `quorate cert init`", path.display()))
             })
         };
         let (certificate, key) = (read(CA_FILE)?, read(CA_KEY_FILE)?);
@@ -79,19 +81,20 @@ impl CertificateAuthority {
             certificate.valid_uri_names().find_map(|uri| uri.strip_prefix(SCHEME).map(str::to_owned))
         });
         let domain = domain.ok_or_else(|| {
-            TlsError(format!("{} was not made by `quorate cert init`", directory.join(CA_FILE).display()))
+            TlsError(format!("{} was not created by `quorate cert init`", directory.join(CA_FILE).display()))
         })?;
         let key = KeyPair::from_pem(&key).map_err(failed)?;
         let issuer = Issuer::new(ca_params(&domain)?, key);
         Ok(CertificateAuthority { domain, certificate, issuer })
     }
 
-    /// Makes a certificate and writes it into `directory`, with its key and the certificate of the authority. Earlier files are
-    /// replaced; a running node reads the new ones within seconds. `hosts` are the names and addresses at which clients reach a
-    /// node. `localhost` is always among them.
+    /// Issues a certificate and writes it to `directory` with its key and the CA certificate, replacing existing files. A running node picks them up within seconds.
+    ///
+    /// `hosts` are the names and addresses at which clients reach a node; `localhost` is always included.
     ///
     /// # Errors
-    /// If a name is invalid, or the directory cannot be written.
+    ///
+    /// Fails if a name is invalid or the directory cannot be written.
     pub fn issue(
         &self,
         holder: &Holder,
@@ -138,7 +141,7 @@ fn new_key() -> Result<KeyPair, TlsError> {
 
 fn ca_params(domain: &str) -> Result<CertificateParams, TlsError> {
     let mut params = CertificateParams::default();
-    params.distinguished_name.push(DnType::CommonName, format!("Quorate authority of {domain}"));
+    params.distinguished_name.push(DnType::CommonName, format!("Quorate CA for {domain}"));
     params.subject_alt_names.push(uri(&format!("{SCHEME}{domain}"))?);
     params.is_ca = IsCa::Ca(BasicConstraints::Constrained(0));
     params.key_usages = vec![KeyUsagePurpose::KeyCertSign, KeyUsagePurpose::CrlSign];
@@ -147,7 +150,7 @@ fn ca_params(domain: &str) -> Result<CertificateParams, TlsError> {
     Ok(params)
 }
 
-/// A validity period that ends `time` from now. It starts one day ago, because the clocks of the machines may differ.
+/// Returns a validity period that ends `time` from now. It starts a day ago, to allow for clock skew.
 pub fn valid_for(time: Duration) -> RangeInclusive<SystemTime> {
     SystemTime::now() - DAY..=SystemTime::now() + time
 }
@@ -161,11 +164,11 @@ fn text(name: &str) -> Result<Ia5String, TlsError> {
         .map_err(|_| TlsError(format!("{name:?} is not a valid host name; write non-ASCII names as xn--…")))
 }
 
-/// Makes a directory that only its owner can read.
+/// Creates a directory that only its owner can read.
 fn make_directory(directory: &Path) -> Result<(), TlsError> {
     let made = fs::create_dir_all(directory)
         .and_then(|()| fs::set_permissions(directory, Permissions::from_mode(0o700)));
-    made.map_err(|error| TlsError(format!("cannot make the directory {}: {error}", directory.display())))
+    made.map_err(|error| TlsError(format!("cannot create the directory {}: {error}", directory.display())))
 }
 
 /// Writes a file under a temporary name and then renames it, so that a reader never sees a partial file.
@@ -182,10 +185,9 @@ fn write(path: &Path, text: &str, mode: u32) -> Result<(), TlsError> {
 
 #[expect(clippy::needless_pass_by_value, reason = "for `map_err`")]
 fn failed(error: rcgen::Error) -> TlsError {
-    TlsError(format!("cannot make the certificate: {error}"))
+    TlsError(format!("cannot create the certificate: {error}"))
 }
 
-/// The private key of the authority.
 const CA_KEY_FILE: &str = "ca.key";
 const DAY: Duration = Duration::from_secs(24 * 3_600);
 const CA_LIFETIME: Duration = Duration::from_secs(10 * 365 * 24 * 3_600);

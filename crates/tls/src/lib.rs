@@ -1,20 +1,14 @@
 //! TLS between the nodes of a cluster, and between clients and nodes.
 //!
-//! A directory holds everything that one side needs, under the names that Kubernetes uses for its secrets:
+//! Each side is configured with one directory, laid out like a Kubernetes TLS secret:
 //!
-//! | file | content |
-//! |---|---|
-//! | `ca.crt` | the certificate of the authority that has signed all certificates of the cluster |
-//! | `tls.crt` | the certificate of this node or client |
-//! | `tls.key` | its private key |
+//! - `ca.crt`: the CA that signs all certificates of the cluster
+//! - `tls.crt`: the certificate of this node or client
+//! - `tls.key`: its private key
 //!
-//! A certificate names its holder by a URI: `quorate://DOMAIN/node/3` or `quorate://DOMAIN/client/alice`. Nodes check this
-//! name, not the address, so a node keeps its certificate when it moves. The domain is chosen by the operator and is not the
-//! id of the cluster, which changes when a cluster is restored.
+//! A certificate names its holder by URI: `quorate://DOMAIN/node/3` or `quorate://DOMAIN/client/alice`. Nodes check this name rather than the address, so a node keeps its certificate when it moves. The operator chooses the domain; unlike the cluster id, it survives a restore.
 //!
-//! *Knows nothing of* consensus, messages between nodes, or HTTP.
-//!
-//! Reading order: `name`, `directory` (the files and their checks), `tls` (connections), `issue` (makes certificates).
+//! [`Tls`] is a node's side and [`ClientTls`] a client's. With the `issue` feature, the crate can also create certificates.
 
 #![warn(missing_debug_implementations)]
 

@@ -66,7 +66,7 @@ mod tests {
     use super::Name;
 
     #[test]
-    fn a_name_is_read_as_it_is_written_and_nothing_else_is_a_name() {
+    fn names_round_trip_and_other_uris_are_rejected() {
         for uri in ["quorate://orders/node/3", "quorate://a.b/client/alice_1"] {
             assert_eq!(Name::parse(uri).expect("it is a name").to_string(), uri);
         }

@@ -1,4 +1,4 @@
-//! The TLS connections of a node, and the replacement of its certificates while it runs.
+//! A node's TLS connections, and hot reloading of its certificates.
 
 use std::fmt;
 use std::io;
@@ -17,7 +17,22 @@ use crate::expiry::Expiry;
 use crate::name::{Holder, Name};
 use crate::stream::Stream;
 
-/// The certificates of a node. Clones are cheap and share them.
+/// A node's certificates. Clones are cheap and share reloads.
+///
+/// # Examples
+///
+/// ```
+/// # mod quorate { pub use quorate_tls::Tls; }
+/// # use quorate_tls::{Holder, issue};
+/// # let root = tempfile::tempdir()?;
+/// # let directory = root.path().join("node-1");
+/// # let valid = issue::valid_for(std::time::Duration::from_secs(3_600));
+/// # issue::CertificateAuthority::create(root.path(), "orders")?.issue(&Holder::Node(1), &[], valid, &directory)?;
+/// // `directory` was written by `quorate cert node 1`.
+/// let tls = quorate::Tls::open(&directory)?;
+/// assert_eq!(tls.name().to_string(), "quorate://orders/node/1");
+/// # Ok::<(), Box<dyn std::error::Error>>(())
+/// ```
 #[derive(Clone)]
 pub struct Tls {
     directory: Arc<PathBuf>,
@@ -68,7 +83,7 @@ impl Tls {
             return Ok(());
         }
         Err(TlsError(format!(
-            "the certificate in {} is for {own}, and this is node {id}; `quorate cert node {id}` makes the right one",
+            "the certificate in {} is for {own}, but this is node {id}; create the right one with `quorate cert node {id}`",
             self.directory.display()
         )))
     }
@@ -91,7 +106,7 @@ impl Tls {
         Ok(true)
     }
 
-    /// Reads the directory again every few seconds, for ever. So new certificates need neither a signal nor a restart.
+    /// Reloads the directory every ten seconds, so that new certificates need no signal or restart. Never returns.
     pub async fn reload_periodically(self) {
         let mut last = None;
         let mut warned = false;
@@ -102,12 +117,12 @@ impl Tls {
             let tls = self.clone();
             let Ok(result) = tokio::task::spawn_blocking(move || tls.reload()).await else { continue };
             match &result {
-                Ok(true) => tracing::info!(%directory, "uses new certificates"),
+                Ok(true) => tracing::info!(%directory, "reloaded TLS certificates"),
                 Ok(false) => {}
                 // An error that repeats is logged only the first time.
                 Err(error) if last.as_ref() == Some(error) => {}
                 Err(error) => {
-                    tracing::warn!(%directory, %error, "cannot use the new certificates, continues with the old ones")
+                    tracing::warn!(%directory, %error, "failed to reload TLS certificates; keeping the old ones")
                 }
             }
             last = result.err();
@@ -156,15 +171,13 @@ impl Tls {
             // The client only gets an alert code. At most one line a second, as anyone can cause it.
             let now_s = UnixTime::now().as_secs();
             if self.warned_at_s.swap(now_s, Ordering::Relaxed) != now_s {
-                tracing::warn!(%client, reason = describe(error), "rejected the certificate of a client");
+                tracing::warn!(%client, reason = describe(error), "rejected a client certificate");
             }
         }
         loaded.identify_peer(accepted.map(TlsStream::from))
     }
 
-    /// Waits until `certificate`, the certificate of an open connection, is no longer valid: it has expired, or the certificate
-    /// authority was replaced. Returns the reason. A check in the handshake alone is not enough, because connections between
-    /// nodes last for months.
+    /// Waits until the certificate of an open connection has expired or its CA is no longer trusted, and returns why. Peer connections last for months, so checking in the handshake is not enough.
     pub async fn until_invalid(&self, certificate: &PeerCertificate) -> TlsError {
         let mut changes = self.loaded.subscribe();
         loop {

@@ -1,4 +1,4 @@
-//! All limits of the transport, each with its unit in its name.
+//! Transport settings.
 
 use std::time::Duration;
 
@@ -7,8 +7,7 @@ use crate::frame::{FRAME_HEADER_BYTES, MAX_WIRE_VERSION};
 /// The limits of the connections between nodes.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct TransportConfig {
-    /// The largest body of a frame in bytes. Sender and receiver refuse a larger frame before they allocate memory
-    /// for it. The value should be the same on all nodes: a receiver with a lower limit closes the connection.
+    /// The largest frame body, checked before allocating. Use the same value on all nodes: a receiver with a lower limit closes the connection.
     pub max_frame_body_bytes: usize,
     /// The maximum number of frames in the send queue for one peer. It must exceed the number of messages that the Raft core keeps in flight;
     /// otherwise the queue overflows even for a healthy peer. If the queue is full, [`crate::Link::try_send`] returns an error.
@@ -45,20 +44,18 @@ pub struct TransportConfig {
     /// A connection is closed if sent bytes get no TCP acknowledgement for this many milliseconds (Linux only). Without this limit, TCP would
     /// retransmit at growing intervals during an outage, and the connection could stall for minutes after the network is back.
     pub unacknowledged_timeout_ms: u64,
-    /// The initial upper bound of the random pause before a reconnect, in milliseconds. The bound doubles after each failed attempt.
-    /// After a lost connection, a few quick attempts come first.
+    /// The initial upper bound of the random reconnect delay. It doubles after each failure. A lost connection first gets a few quick attempts.
     pub initial_backoff_ms: u64,
-    /// The largest pause between two attempts to connect, in milliseconds.
+    /// The largest delay between connection attempts.
     pub max_backoff_ms: u64,
     /// After this time without data the operating system probes the connection, in milliseconds (rounded up to
     /// seconds).
     pub keepalive_idle_ms: u64,
     /// The time between two TCP keepalive probes, in milliseconds (rounded up to seconds).
     pub keepalive_interval_ms: u64,
-    /// After this many unanswered TCP keepalive probes the connection is closed.
+    /// The number of failed TCP keepalive probes that closes the connection.
     pub keepalive_probes: u32,
-    /// The newest version of the wire format that this node speaks, at most [`MAX_WIRE_VERSION`]. Each connection
-    /// uses the newest version that both sides speak.
+    /// The newest wire version to offer, at most [`MAX_WIRE_VERSION`].
     pub max_wire_version: u16,
 }
 
@@ -99,10 +96,11 @@ impl Default for TransportConfig {
 }
 
 impl TransportConfig {
-    /// Checks that the limits fit together.
+    /// Validates the settings.
     ///
     /// # Errors
-    /// A description of the first contradiction, for the person who wrote the settings.
+    ///
+    /// Names the first setting that is out of range.
     pub fn validate(&self) -> Result<(), TransportConfigError> {
         let require = |holds: bool, setting, requirement| {
             if holds { Ok(()) } else { Err(TransportConfigError { setting, requirement }) }

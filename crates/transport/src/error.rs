@@ -1,30 +1,29 @@
-//! The errors of a connection.
+//! Transport errors.
 
 use std::{fmt, io};
 
 use quorate_raft::types::StartId;
 use quorate_tls::{TlsError, tls_failure};
 
-/// Why a frame was dropped instead of being queued. The caller reports the loss to the Raft core, which then checks which entries the peer has.
+/// Why a frame was dropped instead of queued. The caller reports the loss to Raft, which probes the peer.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 pub enum SendError {
     /// The link is not connected. Frames are not kept for the next connection, because they would be outdated by then.
     #[error("the link is down")]
     Down,
     /// The queue is full: the peer or the network is slower than the sender.
-    #[error("the queue to the peer is full")]
+    #[error("the send queue is full")]
     Full,
     /// The body exceeds `max_frame_body_bytes`: the peer would close the connection.
     #[error("the frame is larger than the limit")]
     TooLarge,
 }
 
-/// Why bytes are not a valid frame. The connection must be closed, because the beginning of the next frame is
-/// unknown.
+/// An invalid frame. The connection must be closed, since the start of the next frame is unknown.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 pub enum FrameError {
     /// The header does not match its check value.
-    #[error("the frame's header is corrupt (its check is {found:#06x}, computed {computed:#06x})")]
+    #[error("corrupt frame header (checksum {found:#06x}, computed {computed:#06x})")]
     HeaderCorrupt {
         /// The checksum that is stored in the header of the received frame.
         found: u16,
@@ -32,13 +31,13 @@ pub enum FrameError {
         computed: u16,
     },
     /// The frame's header sets a flag that the negotiated protocol version does not define.
-    #[error("the frame carries unknown flags {flags:#04x}")]
+    #[error("unknown frame flags {flags:#04x}")]
     UnknownFlags {
         /// The flags byte in the header of the frame.
         flags: u8,
     },
     /// The frame's body length exceeds the limit. No memory was allocated for the body.
-    #[error("the frame's body has {len_bytes} bytes, the limit is {max_bytes}")]
+    #[error("the frame body is {len_bytes} bytes, the limit is {max_bytes}")]
     TooLarge {
         /// The body length according to the frame's header, in bytes.
         len_bytes: u64,
@@ -46,7 +45,7 @@ pub enum FrameError {
         max_bytes: u64,
     },
     /// Header and body do not match the checksum.
-    #[error("the frame is corrupt (CRC-32C is {found:#010x}, computed {computed:#010x})")]
+    #[error("corrupt frame (CRC-32C {found:#010x}, computed {computed:#010x})")]
     Corrupt {
         /// The checksum in the header.
         found: u32,
@@ -54,7 +53,7 @@ pub enum FrameError {
         computed: u32,
     },
     /// The connection ended in the middle of a frame.
-    #[error("the connection ended within a frame: {have_bytes} bytes of it have come")]
+    #[error("the connection ended {have_bytes} bytes into a frame")]
     Truncated {
         /// How many bytes of the frame have arrived.
         have_bytes: usize,
@@ -65,7 +64,7 @@ pub enum FrameError {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 pub enum HandshakeError {
     /// The handshake message has not fully arrived yet.
-    #[error("the handshake is not complete")]
+    #[error("incomplete handshake")]
     Incomplete,
     /// The first bytes are those of an HTTP request or response.
     #[error("the other side speaks HTTP: this is the peer port of a node, clients use the HTTP port")]
@@ -76,10 +75,10 @@ pub enum HandshakeError {
     )]
     Tls,
     /// The received data does not start with the magic bytes of Quorate's peer protocol.
-    #[error("the other side does not speak the peer protocol of Quorate")]
+    #[error("the other side does not speak Quorate's peer protocol")]
     WrongMagic,
     /// The message is longer than the limit. No memory was allocated for it.
-    #[error("the handshake message has {len_bytes} bytes, the limit is {max_bytes}")]
+    #[error("the handshake message is {len_bytes} bytes, the limit is {max_bytes}")]
     TooLarge {
         /// The body length according to the header of the handshake message, in bytes.
         len_bytes: usize,
@@ -87,7 +86,7 @@ pub enum HandshakeError {
         max_bytes: usize,
     },
     /// The checksum does not match.
-    #[error("the handshake message is corrupt (its CRC-32C does not match)")]
+    #[error("corrupt handshake message (CRC-32C mismatch)")]
     Corrupt,
     /// The checksum is correct, but the content is not valid.
     #[error("invalid handshake message: {what}")]
@@ -97,28 +96,28 @@ pub enum HandshakeError {
     },
 }
 
-/// Why a connection is refused, as a code.
+/// Why a handshake was rejected.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum RejectionCode {
     /// The two nodes have no version of the wire format in common.
     NoCommonVersion,
-    /// The caller belongs to another cluster.
+    /// The connecting node belongs to a different cluster.
     WrongCluster,
     /// The connecting node belongs to another Raft group (`GroupId`) of the cluster.
     WrongGroup,
     /// The connecting node expected a different node at this address, or both nodes have the same id.
     WrongNode,
-    /// The called node does not know the caller as a member.
+    /// The accepting node does not know the connecting one as a member.
     UnknownNode,
-    /// The caller's incarnation (the id of its data directory) differs from the incarnation that the called node has recorded.
+    /// The connecting node's incarnation differs from the recorded one.
     OtherIncarnation,
     /// An internal error prevented the accepting node from checking whether the connecting node is a known member.
     CheckFailed,
-    /// The called node has seen a more recent start of the calling node. `HandshakeRejection::known_start` holds the id of that start.
+    /// The accepting node has seen a newer start of the connecting one; see [`HandshakeRejection::known_start`].
     StaleStart,
     /// The certificate of a node was issued for a different node id.
     WrongCertificate,
-    /// The called node belongs to no cluster yet.
+    /// The accepting node has no cluster yet.
     NoCluster,
     /// A code that this build does not know. The text gives the reason.
     Other(u8),
@@ -133,8 +132,8 @@ impl fmt::Display for RejectionCode {
             RejectionCode::WrongNode => f.write_str("wrong node"),
             RejectionCode::UnknownNode => f.write_str("unknown node"),
             RejectionCode::OtherIncarnation => f.write_str("other incarnation"),
-            RejectionCode::CheckFailed => f.write_str("no answer"),
-            RejectionCode::StaleStart => f.write_str("older start"),
+            RejectionCode::CheckFailed => f.write_str("internal error"),
+            RejectionCode::StaleStart => f.write_str("stale start"),
             RejectionCode::WrongCertificate => f.write_str("wrong certificate"),
             RejectionCode::NoCluster => f.write_str("no cluster yet"),
             RejectionCode::Other(number) => write!(f, "reason {number}"),
@@ -142,19 +141,18 @@ impl fmt::Display for RejectionCode {
     }
 }
 
-/// The answer that refuses a handshake: the reason, and advice for the operator.
+/// The response that rejects a handshake.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct HandshakeRejection {
-    /// Why the handshake was refused, as a code.
+    /// The reason.
     pub code: RejectionCode,
-    /// A message for the operator: why the handshake was refused, and how to fix the problem.
+    /// The cause and the fix, for the operator.
     pub text: String,
-    /// The most recent `StartId` that the refusing node has seen from the refused node. Set only with the code `StaleStart`.
+    /// With `StaleStart`, the newest start that the rejecting node has seen.
     pub known_start: Option<StartId>,
 }
 
-/// Why a connection failed or ended. The link handles all variants in the same way: it waits and connects again. The
-/// text is for operators.
+/// Why a connection failed or ended. In every case the link backs off and reconnects.
 #[derive(Debug, thiserror::Error)]
 pub enum LinkError {
     /// An error of the operating system.
@@ -166,7 +164,7 @@ pub enum LinkError {
         source: io::Error,
     },
     /// A time limit was exceeded.
-    #[error("{operation} took longer than {after_ms} ms")]
+    #[error("timed out after {after_ms} ms while {operation}")]
     Timeout {
         /// The operation that took too long.
         operation: &'static str,
@@ -174,7 +172,7 @@ pub enum LinkError {
         after_ms: u64,
     },
     /// The certificate of the other side is no longer valid.
-    #[error("the certificate of the other side is refused now: {0}")]
+    #[error("the peer's certificate is no longer valid: {0}")]
     Certificate(TlsError),
     /// The other side closed the connection.
     #[error("the other side closed the connection while {operation}")]
@@ -182,31 +180,31 @@ pub enum LinkError {
         /// The operation that was interrupted.
         operation: &'static str,
     },
-    /// The other side has refused the handshake.
-    #[error("refused ({}): {}", .0.code, .0.text)]
+    /// The peer rejected the handshake.
+    #[error("rejected ({}): {}", .0.code, .0.text)]
     Rejected(HandshakeRejection),
-    /// This node has refused the handshake.
-    #[error("refused by this node ({}): {}; {detail}", .rejection.code, .rejection.text)]
+    /// This node rejected the handshake.
+    #[error("rejected by this node ({}): {}; {detail}", .rejection.code, .rejection.text)]
     RejectedLocally {
-        /// The refusal that the caller received.
+        /// What the peer was sent.
         rejection: HandshakeRejection,
-        /// More details on the reason for the refusal. This node logs them, and does not send them to the refused node.
+        /// Details for this node's log only.
         detail: String,
     },
     /// The handshake message of the other side is not valid.
     #[error(transparent)]
     Handshake(#[from] HandshakeError),
     /// The address belongs to an HTTP port.
-    #[error("an HTTP port answers at this address: name the peer port of the node, not its API port")]
+    #[error("this address is an HTTP port: use the node's peer port, not its API port")]
     ApiPort,
     /// A frame is not valid.
     #[error(transparent)]
     Frame(#[from] FrameError),
     /// A frame is intact, but the listener's `decode` function failed on its body.
-    #[error("a frame's body does not decode: {0}")]
+    #[error("invalid frame body: {0}")]
     Body(String),
     /// A newer connection of the same peer has taken over, or this node closed the connection.
-    #[error("replaced by a newer connection of the same peer, or closed by this node")]
+    #[error("replaced by a newer connection from the same peer, or closed by this node")]
     Replaced,
     /// The handshake was aborted, because more than `max_handshakes` were running and it was the oldest.
     #[error("too many handshakes in progress: the oldest one was closed")]

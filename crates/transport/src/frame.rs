@@ -1,4 +1,4 @@
-//! The frame: one message in the byte stream of a TCP connection. docs/wire-format.md describes its bytes.
+//! Frames: the unit of transmission on a connection.
 //!
 //! ```text
 //!  0        4      5       6        8          12
@@ -7,9 +7,8 @@
 //!  └────────┴──────┴───────┴────────┴──────────┴───────── ─ ─ ─┘
 //!    u32      u8     u8      u16      u32         length bytes           little endian
 //! ```
-//! Each frame has a checksum of its own, because the 16-bit checksum of TCP misses about one damaged segment in
-//! 65,536, and network hardware may recompute it. The header has a small check value in addition. Without it a wrong
-//! length would be noticed only after that many bytes have arrived, perhaps never.
+//!
+//! Frames carry a CRC because TCP's 16-bit checksum misses about one corrupt segment in 65,536, and network hardware may recompute it. The header has its own check, or a corrupt length would go unnoticed until that many bytes had arrived.
 
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 
@@ -30,7 +29,7 @@ const COPY_SHARE: usize = 8;
 /// If less than `read_buffer_bytes / SPARE_SHARE` is free in the read buffer, the reader reserves more memory.
 const SPARE_SHARE: usize = 4;
 
-/// A message between two nodes. The transport only knows its kind.
+/// A message between two nodes. Its body is opaque to the transport.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Frame {
     /// The kind of the body. The caller defines the kinds.
@@ -48,7 +47,7 @@ impl Frame {
     /// Appends the encoded frame.
     ///
     /// # Panics
-    /// If the length of the body exceeds 32 bits; [`crate::Link::try_send`] refuses such a frame.
+    /// If the length of the body exceeds 32 bits; [`crate::Link::try_send`] rejects such a frame.
     pub fn encode(&self, into: &mut BytesMut) {
         into.reserve(self.wire_len_bytes());
         self.encode_header(into);
@@ -85,7 +84,7 @@ pub struct FrameReader {
 }
 
 impl FrameReader {
-    /// A reader that refuses bodies above `max_body_bytes` and reads up to `read_buffer_bytes` at once.
+    /// Creates a reader that rejects bodies above `max_body_bytes` and reads up to `read_buffer_bytes` at once.
     pub fn new(max_body_bytes: usize, read_buffer_bytes: usize) -> FrameReader {
         FrameReader { buffer: BytesMut::new(), max_body_bytes, read_buffer_bytes, wanted_bytes: 0 }
     }
@@ -176,8 +175,7 @@ impl FrameReader {
     }
 }
 
-/// Computes the checksum of a frame header's length, kind and flags fields. It takes their CRC-32C, inverts it, and keeps the low 16 bits. The
-/// inversion makes an all-zero header invalid.
+/// The low 16 bits of the inverted CRC-32C of length, kind and flags. Inverting makes an all-zero header invalid.
 fn header_check(head: &[u8]) -> u16 {
     let [low, high, _, _] = (!crc32c::crc32c(&head[0..6])).to_le_bytes();
     u16::from_le_bytes([low, high])

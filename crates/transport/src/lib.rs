@@ -1,17 +1,12 @@
-//! Quorate's connections between nodes: checksummed frames over long-lived TCP connections.
+//! Connections between Quorate nodes: checksummed frames over long-lived TCP, optionally with TLS.
 //!
-//! **The guarantees are weak on purpose.** A frame may be lost or arrive late. After a reconnect, frames may arrive out of order. A frame that
-//! arrives has exactly the bytes that were sent, and comes from the node that was identified in the handshake. Raft needs no more. With stronger
-//! guarantees, callers would start to depend on them, and tests would cover fewer failures.
+//! The guarantees are deliberately weak. Frames may be lost or delayed, and may be reordered across a reconnect. A frame that arrives is intact and comes from the node identified in the handshake. Raft needs no more.
 //!
-//! **This crate knows nothing of** roles, terms, entries, members, or the meaning of a frame's kind. The caller supplies the addresses of the peers
-//! and decides which nodes to accept.
+//! Each node opens two connections to each peer, one per [`Lane`]. It sends only on connections it opened and receives only on connections it accepted, so simultaneous connects never conflict.
 //!
-//! Each node opens two connections to each peer ([`Lane`]): one for messages, and one for large transfers that are not urgent. A node sends frames
-//! only on the connections that it opened, and receives frames only on the connections that its peers opened. So there is no conflict when two nodes
-//! connect to each other at the same time.
+//! The crate treats frame bodies as opaque. The caller supplies peer addresses and decides which nodes to accept. `docs/wire-format.md` specifies the bytes.
 //!
-//! Reading order: `frame` (the byte format), `handshake`, `peer` (outgoing connections), `listener` (incoming connections).
+//! Start with `frame`, then `handshake`, `link` (outbound) and `listener` (inbound).
 
 #![warn(missing_debug_implementations)]
 

@@ -43,7 +43,7 @@ fn bind_dual_stack(ipv6: io::Result<Socket>, any: SocketAddr) -> io::Result<TcpL
 /// Sets the socket options of a new connection.
 ///
 /// - `TCP_NODELAY`: the link already batches its frames, so Nagle's algorithm would only add latency.
-/// - Keepalive: the receiving side never sends, so it needs probes to notice that the peer's machine has disappeared.
+/// - Keepalive: the receiving side never sends, so it needs probes to notice that the peer's host has disappeared.
 /// - `TCP_USER_TIMEOUT`: see [`TransportConfig::unacknowledged_timeout_ms`].
 pub(crate) fn prepare(stream: &TcpStream, config: &TransportConfig) -> io::Result<()> {
     stream.set_nodelay(true)?;

@@ -32,14 +32,14 @@ pub(crate) enum Task {
 
 /// Starts a task.
 pub(crate) fn spawn(tasks: &TaskTracker, task: Task, future: impl Future<Output = ()> + Send + 'static) {
-    // The spans have the level `error`, so that they appear in the log lines at every log level.
+    // Error-level spans are enabled at every log level.
     let span = match task {
         Task::Link { node, peer } => tracing::error_span!("link", %node, %peer),
         Task::Accept { node } => tracing::error_span!("accept", %node),
         // This span needs no node id: its parent, the span of the accept task, already has the id.
         Task::Inbound { address } => tracing::error_span!("inbound", %address),
     };
-    // Give all tasks the same type, so that the compiler generates the code of tokio for a task only once.
+    // Boxing instantiates tokio's task code only once.
     let future: Pin<Box<dyn Future<Output = ()> + Send>> = Box::pin(future);
     tasks.spawn(future.instrument(span));
 }

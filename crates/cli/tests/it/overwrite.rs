@@ -15,7 +15,7 @@ fn check(dir: &Path, name: &str, arguments: &[&str], code: i32, message: &str) {
 fn cert_init_keeps_a_ca_certificate_whose_key_is_elsewhere() {
     let dir = tempfile::tempdir().expect("a directory");
     let arguments = ["cert", "init", "--dir", &dir.path().to_string_lossy()];
-    check(dir.path(), "ca.crt", &arguments, 1, "err:holds an authority already (ca.crt)");
+    check(dir.path(), "ca.crt", &arguments, 1, "err:already contains a CA (ca.crt)");
     assert!(!dir.path().join("ca.key").exists());
 }
 

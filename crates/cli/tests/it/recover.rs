@@ -196,7 +196,7 @@ fn returns_and_is_refused(dir: &Path, data: &str, first: &Server) {
     );
     let _dead = Server::start(&["--config", &settings]);
     let told = until(&first.lines, |line| line.contains("wrong cluster"));
-    assert!(told.contains("another cluster than n3"), "{told}");
+    assert!(told.contains("a different cluster than n3"), "{told}");
     assert_eq!(told.matches(" node=").count(), 1, "each line names its node once: {told}");
     assert_eq!(told.matches(" address=").count(), 1, "and whoever called: {told}");
 }

@@ -24,19 +24,19 @@ fn a_node_with_certificates_answers_only_clients_that_show_a_valid_one() {
         cert(certs, &["init", "--domain", "orders"]).check(0, &["err:ca.key", "err:quorate cert node"]);
         cert(certs, &["client", "alice"]).check(0, &["out:client-alice", "err:export QUORATE_CERTS="]);
     }
-    cert(&certs, &["init"]).check(1, &["err:holds an authority already"]);
+    cert(&certs, &["init"]).check(1, &["err:already contains a CA"]);
     cert(&certs, &["node", "1=node.example,10.1.2.3", "x"]).check(2, &["err:`x` names no node"]);
     cert(&certs, &["node", "1=node.example,10.1.2.3"]).check(0, &["out:node-1"]);
     let own = format!("{certs}/node-1");
     quorate(&["server", "--id", "2", "--data-dir", &data, "--certs", &own])
-        .check(2, &["err:is for node 1, and this is node 2"]);
+        .check(2, &["err:is for node 1, but this is node 2"]);
 
     let waits_briefly = "timeouts.header=3s";
     let server = Server::start(&["--data-dir", &data, "--certs", &own, "--set", waits_briefly]);
     server.until(|line| line.contains("every client certificate can do everything"));
     let with = |directory: &str| server.run(&["--certs", directory, "create", "lifecycle/a"]);
     with(&format!("{certs}/client-alice")).check(0, &["out:Init"]);
-    with(&format!("{other}/client-alice")).check(6, &["err:has not signed the certificate"]);
+    with(&format!("{other}/client-alice")).check(6, &["err:is not signed by the CA"]);
     std::fs::remove_file(format!("{certs}/client-alice/tls.crt")).expect("it is there");
     with(&format!("{certs}/client-alice")).check(1, &["err:tls.crt"]);
     std::fs::remove_file(format!("{certs}/client-alice/tls.key")).expect("it is there");

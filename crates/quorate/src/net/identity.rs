@@ -78,7 +78,7 @@ impl KnownPeers {
                 // when this node itself connects to a member, at the address from the log or the settings.
                 return Ok(());
             }
-            let StorageIdentity { incarnation, start, behind } = shown;
+            let StorageIdentity { incarnation, start, rolled_back: behind } = shown;
             identity.admit(peer, PeerIdentity { incarnation, start, rolled_back: behind }, dialed)
         });
         match admitted {

@@ -639,7 +639,7 @@ fn endpoint(
     Ok(Endpoint {
         identity: own,
         bootstrap: Arc::clone(bootstrap),
-        is_behind: Arc::new(move || behind.is_behind()),
+        is_rolled_back: Arc::new(move || behind.is_behind()),
         incarnation_for: Arc::new(move |peer| incarnation_for(incarnation, peer)),
         config: limits,
         tls: None,

@@ -283,7 +283,7 @@ impl Hostile {
             bootstrap: Arc::new(SharedBootstrap::new(Bootstrap::member(ClusterRecord::joined(
                 identity.cluster,
             )))),
-            is_behind: Arc::new(|| false),
+            is_rolled_back: Arc::new(|| false),
             incarnation_for: Arc::new(shown),
             config,
             tls: None,

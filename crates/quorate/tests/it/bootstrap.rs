@@ -161,5 +161,5 @@ async fn another_token_is_named_as_the_problem() {
     let start = || cluster.builder::<Words>(2).cluster("other").start(Words::default());
     assert!(matches!(start().await, Err(StartError::Data { source: LogError::TokenMismatch { .. }, .. })));
     std::fs::remove_dir_all(cluster.directory(2)).unwrap();
-    until_told(&start().await.unwrap(), 1, "another cluster token").await;
+    until_told(&start().await.unwrap(), 1, "a different cluster token").await;
 }

@@ -1,5 +1,4 @@
-//! Raises the feature level ([`Level`]) of the cluster. The leader proposes a higher level as soon as all members, learners included, understand it.
-//! An operator can configure a member to announce a lower level: this holds the level back, so that a return to the older release stays possible.
+//! Raises the cluster's feature level ([`Level`]) once all members, including learners, support a higher one (ADR 21). To keep a downgrade possible, an operator can make one member announce a lower level.
 
 use bytes::Bytes;
 use quorate_raft::level::Level;
@@ -8,8 +7,7 @@ use crate::replica::Replica;
 use crate::request::CommandKind;
 
 impl Replica {
-    /// On the leader: proposes to raise the cluster's feature level to the highest level that all members understand. The proposal is repeated at
-    /// intervals until the level is raised. Duplicate entries change nothing.
+    /// On the leader, proposes the highest level that all members support. The proposal is repeated until it is applied; duplicates are harmless.
     pub(crate) fn raise_level(&mut self) {
         if self.level == Level::default() || self.tick < self.level_not_before {
             return;

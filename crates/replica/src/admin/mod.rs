@@ -25,14 +25,14 @@ use crate::replica::Replica;
 use crate::wire::{ForwardResponse, PeerMessage};
 
 impl Replica {
-    /// A local caller sends a request, or a peer sends one to this node as the leader.
+    /// Accepts a request from a local caller or, on the leader, from a peer.
     pub(crate) fn on_admin_request(&mut self, origin: Origin, request: AdminRequest) {
         if let Origin::Peer(from, _) = origin {
             if !self.leads_since_last_turn() {
                 let leader = self.raft.leader();
                 return self.respond_admin(origin, Err(ClusterError::NoLeader { leader }));
             }
-            // Refuse the request of a peer that is no longer a member. The peer may not know about its removal yet.
+            // The peer may not know yet that it was removed.
             if !self.raft.membership().members().contains(&from) {
                 return self.respond_admin(origin, Err(ClusterError::Removed));
             }
@@ -45,8 +45,7 @@ impl Replica {
         self.admin_requests.insert(number, origin, call, self.tick, deadline);
     }
 
-    /// Sends queued operator requests (leadership transfers and membership changes) to the leader once they are due. If this node leads, passes them
-    /// to its own Raft core.
+    /// Forwards the due requests to the leader, or submits them to Raft on the leader.
     pub(crate) fn send_admin_requests(&mut self) {
         let Some(leader) = self.raft.leader() else {
             if self.is_removed() {
@@ -61,17 +60,16 @@ impl Replica {
                 self.start_admin_request(number);
                 continue;
             }
-            let caller = self.admin_requests.get_mut(number).expect("only waiting requests are sent");
+            let caller = self.admin_requests.get_mut(number).expect("only pending requests are sent");
             caller.request.stage = AdminStage::Sent(leader);
             let (ticket, request) = (Ticket(number), caller.request.request.clone());
             self.send(leader, PeerMessage::AdminRequest { ticket, request });
         }
     }
 
-    /// Passes a cluster request to the Raft core. This node must be the leader.
     fn start_admin_request(&mut self, number: u64) {
         let level = self.level;
-        let call = &mut self.admin_requests.get_mut(number).expect("only waiting requests are sent").request;
+        let call = &mut self.admin_requests.get_mut(number).expect("only pending requests are sent").request;
         call.stage = AdminStage::Started;
         let input = match &call.request {
             AdminRequest::Transfer { to } => ready::Input::Transfer { ticket: number, to: *to },
@@ -90,8 +88,7 @@ impl Replica {
         self.raft.step(input);
     }
 
-    /// Schedules a retry, after a pause, of a cluster request that was not carried out. If the request came from a peer and this node no longer
-    /// leads, answers `NoLeader` instead: the peer then asks the new leader itself.
+    /// Retries a request that had no effect after a delay. If it came from a peer and this node is no longer the leader, responds `NoLeader` so that the peer retries instead.
     pub(crate) fn requeue_admin_request(&mut self, number: u64, stage: AdminStage) {
         let (not_before, leader) = (self.next_retry_tick(), self.raft.leader());
         let Some(caller) = self.admin_requests.get_mut(number) else { return };
@@ -102,7 +99,7 @@ impl Replica {
         self.admin_requests.send_at(number, not_before);
     }
 
-    /// Called when this node loses the leadership. Answers `NoLeader` to the queued cluster requests of peers, so that the peers ask the next leader.
+    /// On losing leadership, sends queued requests back to the peers they came from.
     pub(crate) fn redirect_admin_requests(&mut self) {
         let is_unstarted =
             |caller: &Pending<AdminCall>| caller.origin.is_peer() && caller.request.is_unsent();
@@ -111,7 +108,7 @@ impl Replica {
         }
     }
 
-    /// The leader has answered. Replies from any other node are ignored.
+    /// Handles the leader's response. Responses from other nodes are ignored.
     pub(crate) fn on_admin_response(&mut self, from: NodeId, number: u64, result: AdminResult) {
         if self
             .admin_requests
@@ -126,7 +123,7 @@ impl Replica {
         }
     }
 
-    /// Handles the result that the local Raft core reports for a leadership transfer or a membership change.
+    /// Handles the outcome reported by the local Raft core.
     pub(crate) fn on_admin_finished(&mut self, number: u64, end: AdminOutcome) {
         let result = match end {
             AdminOutcome::Done { node } => Ok(node),
@@ -136,7 +133,7 @@ impl Replica {
                 }
                 return self.complete_transfers();
             }
-            // The outcome is unknown: the next leader may or may not have the entry with the membership change.
+            // The next leader may or may not have the entry.
             AdminOutcome::LeadershipLost => Err(ClusterError::TimedOut),
             AdminOutcome::Refused(AdminRefusal::NotLeader { .. } | AdminRefusal::LeaderNotReady) => {
                 return self.requeue_admin_request(number, AdminStage::Queued);
@@ -149,7 +146,7 @@ impl Replica {
         self.complete_admin_request(number, result);
     }
 
-    /// Answers the callers of a leadership transfer, once the new leader is known.
+    /// Completes leadership transfers once the new leader is known.
     pub(crate) fn complete_transfers(&mut self) {
         let (term, leader) = (self.raft.term(), self.raft.leader());
         let is_complete = |caller: &Pending<AdminCall>| matches!(caller.request.stage, AdminStage::SteppedDown(from) if from < term);
@@ -159,7 +156,6 @@ impl Replica {
         }
     }
 
-    /// Ends the requests that have reached their timeout.
     pub(crate) fn expire_admin_requests(&mut self) {
         for number in self.admin_requests.expired(self.tick) {
             let caller = self.admin_requests.get_mut(number).expect("an expired request is waiting");
@@ -189,6 +185,5 @@ impl Replica {
     }
 }
 
-/// The maximum number of unanswered operator requests (leadership transfers and membership changes) on a node. Further requests are refused as
-/// `Overloaded`. The limit is low because operators send these requests by hand.
+/// The most pending admin requests per node. Operators send few.
 pub(crate) const MAX_REQUESTS_LEN: usize = 64;

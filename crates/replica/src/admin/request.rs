@@ -1,4 +1,4 @@
-//! Cluster requests (leadership transfers and membership changes that an operator asks for), and their results.
+//! Admin requests and their results.
 
 use quorate_raft::level::Level;
 use quorate_raft::membership::{AdminRefusal, Change};
@@ -6,59 +6,57 @@ use quorate_raft::types::{NodeId, Term};
 
 use crate::error::WasApplied;
 
-/// A request about the cluster. Any node accepts it, and the leader carries it out.
+/// A leadership transfer or membership change. Any node accepts it; the leader executes it.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum AdminRequest {
-    /// Hand the leadership over to another voter (thesis 3.10).
+    /// Transfers leadership to another voter (thesis 3.10).
     Transfer {
-        /// The next leader. `None`: the leader chooses the voter that is likely to take over fastest.
+        /// The target. With `None`, the leader picks the voter likely to take over fastest.
         to: Option<NodeId>,
     },
-    /// Change the members (thesis chapter 4).
+    /// Changes the membership (thesis chapter 4).
     Change(Change),
-    /// Add a new node. It is refused if its binary does not understand the feature level of the cluster, because it would stop at once.
+    /// Adds a node, unless its binary does not support the cluster's feature level.
     Join {
         /// The membership change that adds the node, as a voter or as a learner.
         change: Change,
-        /// The highest feature level that the node understands.
+        /// The highest feature level the node supports.
         max_level: Level,
     },
 }
 
-/// An unanswered request of an operator about the cluster.
+/// A pending admin request.
 #[derive(Debug)]
 pub(crate) struct AdminCall {
     pub(crate) request: AdminRequest,
     pub(crate) stage: AdminStage,
 }
 
-/// The stage of a request.
 #[derive(Copy, Clone, PartialEq, Eq, Debug)]
 pub(crate) enum AdminStage {
-    /// The request waits for a leader, or for the next attempt.
+    /// Waiting for a leader or for the next attempt.
     Queued,
-    /// The request waits until another membership change is complete.
+    /// Waiting for another membership change to complete.
     Blocked,
-    /// This node leads, and has passed the request to its Raft core.
+    /// Submitted to the local Raft core.
     Started,
-    /// The request was sent to the given leader.
+    /// Forwarded to this leader.
     Sent(NodeId),
-    /// This node has handed over its leadership of the given term. The request is answered as soon as a leader of a later term is known.
+    /// This node gave up its leadership of this term. The request completes once a later term has a leader.
     SteppedDown(Term),
 }
 
 impl AdminCall {
-    /// Whether the request still waits in this node's queue, so that it has certainly had no effect.
+    /// Whether the request certainly had no effect yet.
     pub(crate) fn is_unsent(&self) -> bool {
         matches!(self.stage, AdminStage::Queued | AdminStage::Blocked)
     }
 }
 
-/// The result of a cluster request. On success, it holds the new leader after a leadership transfer, or the added node (if any) after a membership
-/// change. An added node becomes a voter only after it has caught up.
+/// The result of an admin request: the new leader after a transfer, or the added node, if any, after a membership change. An added node votes only once it has caught up.
 pub type AdminResult = Result<Option<NodeId>, ClusterError>;
 
-/// The reason why a request failed.
+/// Why a leadership transfer or membership change failed.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum ClusterError {
@@ -68,19 +66,19 @@ pub enum ClusterError {
         /// The last known leader.
         leader: Option<NodeId>,
     },
-    /// This node was removed from the cluster and does not reach the leader. Nothing was changed: ask another node.
+    /// This node was removed from the cluster. Nothing was changed; try another node.
     #[error("this node was removed from the cluster: nothing was changed")]
     Removed,
-    /// Too many requests are waiting. Nothing was changed.
+    /// Too many requests are pending. Nothing was changed.
     #[error("too many pending admin requests: nothing was changed")]
     Overloaded,
     /// The leader refused the request, and a retry would have the same result. Nothing was changed.
     #[error("{0}")]
     Refused(AdminRefusal),
-    /// The leader did not answer in time, so the outcome is unknown. Check the cluster status before you retry.
+    /// The leader did not respond in time. The outcome is unknown; check the cluster status before retrying.
     #[error("timed out: the outcome is unknown")]
     TimedOut,
-    /// The node is stopping or has failed.
+    /// The node is shutting down or has failed.
     #[error("the node has stopped{}", if *.sent { ": the outcome is unknown" } else { "" })]
     Stopped {
         /// Whether the leader may have received the request.
@@ -89,7 +87,7 @@ pub enum ClusterError {
 }
 
 impl ClusterError {
-    /// Whether the failed request may have taken effect.
+    /// Returns whether the request may have taken effect.
     pub fn applied(&self) -> WasApplied {
         match self {
             ClusterError::NoLeader { .. }

@@ -1,4 +1,4 @@
-//! Gives committed commands to the state machine: in the order of the log, each exactly once, and the same way on every node (thesis 6.3).
+//! Applies committed commands to the state machine in log order, exactly once each (thesis 6.3).
 
 use std::any::Any;
 use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};
@@ -23,30 +23,29 @@ use crate::session::table::{CachedReply, SessionLimits, Sessions};
 use crate::state_machine::{Codec, Context, Snapshot, StateMachine};
 use crate::trace::Trace;
 
-/// The state machine and the tables that make commands exactly-once. It runs on its own thread.
+/// The state machine and its session table. The runtime runs it on a thread of its own.
 ///
-/// Invariant: its content depends only on the entries applied so far, so it is equal on all nodes.
+/// Its contents depend only on the entries applied so far, so they are the same on every node.
 pub struct Applier<S: StateMachine> {
     machine: S,
     sessions: Sessions,
     applied: EntryId,
-    /// The timestamp of the last applied entry. Invariant: never decreases.
+    /// The timestamp of the last applied entry.
     timestamp_ms: u64,
-    /// The cluster uptime that is stored in the last applied entry. Invariant: never decreases.
+    /// The cluster uptime in the last applied entry.
     uptime_ms: u64,
     state_hash: u64,
     /// The newest committed membership and the index of its entry.
     membership: Option<(Index, Arc<Membership>)>,
-    /// The cluster's feature level: the version of the rules for applying entries. Invariant: the level never decreases.
+    /// The cluster's feature level. Never decreases.
     level: Level,
-    /// The highest feature level (version of the rules for applying entries) that this binary supports.
+    /// The highest feature level this binary supports.
     supported: Level,
-    /// State marks (state hashes for comparison with the peers) since the last report to the replica.
+    /// Checksums taken since the last report to the replica.
     checksums: Vec<StateChecksum>,
-    /// A reused buffer with the encoded reply to the last command, if that command was applied. The reply is copied out only if a waiting caller or
-    /// the session tables need it.
+    /// The encoded reply to the last command. The buffer is reused, and copied only for a waiter or the session table.
     reply: Vec<u8>,
-    /// Entries whose commands are not applied, because `apply` panics.
+    /// Entries that an operator wants skipped.
     skipped: Vec<SkippedEntry>,
 }
 
@@ -62,36 +61,34 @@ impl<S: StateMachine> fmt::Debug for Applier<S> {
 /// The result of a batch.
 #[derive(Debug)]
 pub struct ApplyResult {
-    /// Answers for local callers.
+    /// Responses for local callers, in log order.
     pub responses: Vec<LocalResponse>,
     /// The input that the runtime must pass to the replica.
     pub report: Input,
-    /// Set if an entry raised the feature level above the highest level that this binary understands. The later entries were not applied, and their
-    /// callers were not answered. The node must stop.
+    /// Set if an entry raised the feature level above what this binary supports. Later entries were not applied and their waiters got no response. The node must stop.
     pub too_new: Option<LevelTooNew>,
 }
 
-/// An answer for a local caller.
+/// A response for a local caller.
 #[derive(Debug)]
 pub struct LocalResponse {
-    /// The ticket of the caller that gets the answer.
+    /// Identifies the caller.
     pub ticket: Ticket,
     /// The reply or the error.
     pub outcome: ProposeResult,
-    /// The recorded steps of the proposal so far, if the caller asked for them.
+    /// The proposal's trace so far, if it is traced.
     pub trace: Option<Box<Trace>>,
 }
 
 impl LocalResponse {
-    /// Returns the answer for the caller. If the proposal is traced, adds the final step `Applied` to the trace. `now_us` is the node's monotonic
-    /// clock in microseconds.
+    /// Completes the trace, if any, at monotonic time `now_us`, and returns the response.
     pub fn finish(self, now_us: u64) -> ProposalResponse {
         ProposalResponse { outcome: self.outcome, trace: self.trace.map(|trace| trace.finish(now_us)) }
     }
 }
 
 impl<S: StateMachine> Applier<S> {
-    /// Creates an applier that has applied no entry. `supported` is the highest feature level of this binary.
+    /// Creates an applier with no entries applied. `supported` is this binary's highest feature level.
     pub fn new(machine: S, supported: Level, limits: SessionLimits) -> Applier<S> {
         Applier {
             machine,
@@ -109,17 +106,16 @@ impl<S: StateMachine> Applier<S> {
         }
     }
 
-    /// Sets the entries whose commands are not applied: their callers are answered as if the command were malformed. All nodes must skip the same
-    /// entries. A node that applies such an entry either panics or gets a different state hash; the comparison of the hashes then stops the minority.
+    /// Sets the entries to skip. Their commands fail as malformed. All nodes must skip the same entries: one that does not will panic, or diverge and be outvoted.
     pub fn skip(&mut self, entries: Vec<SkippedEntry>) {
         self.skipped = entries;
     }
 
-    /// Applies a batch, and answers each caller in `batch.waiters` once.
+    /// Applies a batch and produces one response for each of its waiters.
     ///
     /// # Panics
-    /// If the batch does not continue at the end of the last one, and if the state machine panics. Both leave a state that no other node has, so
-    /// the node must stop.
+    ///
+    /// Panics if the batch does not directly follow the previous one, or if the state machine panics. The node must then stop.
     pub fn apply(&mut self, batch: ApplyBatch) -> ApplyResult {
         let mut waiting = batch.waiters.into_iter().peekable();
         let mut responses = Vec::with_capacity(waiting.len());
@@ -160,7 +156,6 @@ impl<S: StateMachine> Applier<S> {
         self.level
     }
 
-    /// The error if the feature level is above the highest level of this binary.
     fn too_new(&self) -> Option<LevelTooNew> {
         LevelTooNew::check(self.level, self.supported).err()
     }
@@ -175,19 +170,17 @@ impl<S: StateMachine> Applier<S> {
         self.applied
     }
 
-    /// The time for a read of the current state, in milliseconds since 1970. It is `leader_ms`, the time at which the leader confirmed the read,
-    /// unless an entry with a later timestamp was applied since then.
+    /// Returns the time of a read, in milliseconds since the Unix epoch: the later of `leader_ms`, when the leader confirmed it, and the last applied entry's timestamp.
     pub fn read_time_ms(&self, leader_ms: u64) -> u64 {
         self.timestamp_ms.max(leader_ms)
     }
 
-    /// A running hash over the index and the outcome of each command. If it differs between two nodes that have applied the same entries, their
-    /// states differ.
+    /// A running hash of each command's index and outcome. Two nodes with different hashes at the same index have diverged.
     pub fn state_hash(&self) -> u64 {
         self.state_hash
     }
 
-    /// The tables of sessions and keys, read only.
+    /// The session table.
     pub fn sessions(&self) -> &Sessions {
         &self.sessions
     }
@@ -195,9 +188,9 @@ impl<S: StateMachine> Applier<S> {
     /// Applies one entry. Returns a result if the entry holds a command; after `Ok`, the reply is in `self.reply`.
     fn apply_entry(&mut self, entry: &Entry) -> Option<Result<(), ProposeError>> {
         assert!(entry.id.index == self.applied.index.next(), "entries are applied in order, and each once");
-        assert!(entry.id.term >= self.applied.term, "terms never fall along the log");
-        assert!(entry.timestamp_ms >= self.timestamp_ms, "time never falls along the log");
-        assert!(entry.uptime_ms >= self.uptime_ms, "the uptime never falls along the log");
+        assert!(entry.id.term >= self.applied.term, "terms never decrease");
+        assert!(entry.timestamp_ms >= self.timestamp_ms, "timestamps never decrease");
+        assert!(entry.uptime_ms >= self.uptime_ms, "the uptimestamps never decrease");
         self.applied = entry.id;
         (self.timestamp_ms, self.uptime_ms) = (entry.timestamp_ms, entry.uptime_ms);
         let applied = match &entry.payload {
@@ -221,8 +214,7 @@ impl<S: StateMachine> Applier<S> {
         applied
     }
 
-    /// Applies a command. `self.reply` must be empty on entry, and holds the reply if the result is `Ok`. A repeated request gets the same reply as
-    /// the first time, even if the state has changed since.
+    /// Applies a command and leaves its reply in `self.reply`. A retry gets the cached reply, even if the state has changed since.
     fn apply_command(&mut self, bytes: &Bytes) -> Result<(), ProposeError> {
         let envelope =
             CommandEnvelope::decode(bytes).map_err(|error| ProposeError::Malformed(error.message))?;
@@ -241,10 +233,9 @@ impl<S: StateMachine> Applier<S> {
             return result::<S>(&cached, &body);
         };
         if matches!(request, RequestId::Session { sequence: 0, .. }) {
-            return Err(ProposeError::Malformed("sequences of a session start at 1".into()));
+            return Err(ProposeError::Malformed("session sequence numbers start at 1".into()));
         }
-        // The command hash detects a caller that reuses a request id for a different command. Request ids that a node generates are never reused, so
-        // commands with those ids need no hash.
+        // The hash detects a request id that is reused for a different command. A node never reuses the ids it generates, so those need no hash.
         let command_hash = if node_session { 0 } else { mix_bytes(COMMAND_HASH_SEED, &body) };
         let cached = match self.sessions.look_up(&request, principal, command_hash, self.uptime_ms, age_ms)? {
             None => {
@@ -280,19 +271,18 @@ impl<S: StateMachine> Applier<S> {
         }
     }
 
-    /// Raises the feature level to the level that is encoded in `body`, if that level is higher. The new level holds for all later entries.
+    /// Raises the feature level to the one in `body`, if that is higher.
     fn raise_level(&mut self, body: &Bytes) -> Result<(), ProposeError> {
         let Ok(level) = body[..].try_into() else {
-            return Err(ProposeError::Malformed("a feature level has four bytes".into()));
+            return Err(ProposeError::Malformed("a feature level must be four bytes".into()));
         };
         self.level = self.level.pointwise_max(Level::from_bytes(level));
         Ok(())
     }
 
-    /// Applies a wake entry: calls the state machine's `wake` if its timer is due. The check is needed because an earlier wake entry may have fired
-    /// the timer already.
+    /// Calls `wake` if the timer is still due; an earlier wake entry may have fired it.
     ///
-    /// The next wake time is stored as the entry's reply. Replies are part of the state hash, so the nodes detect it if their timers differ.
+    /// The next wake time serves as the entry's reply, so that the state hash covers timers too.
     fn wake(&mut self) {
         let is_due = self.machine.wake_at_ms().is_some_and(|at| at <= self.timestamp_ms);
         if is_due {
@@ -300,7 +290,7 @@ impl<S: StateMachine> Applier<S> {
             if let Err(panic) = catch_unwind(AssertUnwindSafe(|| self.machine.wake(&context))) {
                 let (what, id) = (panic_message(panic.as_ref()), self.applied);
                 resume_unwind(Box::new(format!(
-                    "{what}\n`wake` panicked at entry {id}. Every node stops there, at every start. Start all nodes with a corrected binary"
+                    "{what}\n`wake` panicked at entry {id}. Every node will stop at this entry, even after a restart. Restart all nodes with a fixed binary"
                 )));
             }
         }
@@ -308,8 +298,7 @@ impl<S: StateMachine> Applier<S> {
         self.reply.extend_from_slice(&next_ms.to_le_bytes());
     }
 
-    /// Decodes a command and applies it, unless its entry is skipped. Leaves the reply in `self.reply`. If the state machine panics, the name of the
-    /// entry is added to the message of the panic. No other function calls `apply`.
+    /// Decodes and applies a command, unless its entry is skipped. A panic is re-raised with the entry's name added.
     fn apply_once(
         &mut self,
         body: &Bytes,
@@ -329,28 +318,27 @@ impl<S: StateMachine> Applier<S> {
         applied.unwrap_or_else(|panic| {
             let name = SkippedEntry::new(id, body);
             resume_unwind(Box::new(format!(
-                "{}\n`apply` panicked at entry {id}. Every node stops there, at every start. Start all nodes with a binary that can apply this \
+                "{}\n`apply` panicked at entry {id}. Every node will stop at this entry, even after a restart. Restart all nodes with a binary that can apply this \
                  command, or skip the entry on all nodes: NodeBuilder::skip_entry(\"{name}\")",
                 panic_message(panic.as_ref())
             )))
         })
     }
 
-    /// The `Context` of the current entry, for the state machine.
     fn context(&self, actor: Option<String>, request_id: Option<RequestId>) -> Context {
         let level = self.level.machine;
         Context { entry: self.applied, timestamp_ms: self.timestamp_ms, actor, request_id, level }
     }
 
-    /// Takes a snapshot of the state and the session tables. Without the tables, a restored node would apply repeated requests again. Another thread
-    /// can save the snapshot while more entries are applied. `term` is the current term of the node.
+    /// Captures the state machine and the session table, for another thread to write while applying continues. `term` is the node's current term.
     ///
     /// # Panics
-    /// If no entry was applied yet, because the membership is then unknown.
+    ///
+    /// Panics if no entry has been applied, since the membership is then unknown.
     pub fn snapshot(&self, term: Term) -> (SnapshotMeta, Snapshot) {
         assert!(term >= self.applied.term, "applied entries are not of a later term than the node's");
         let (membership_index, membership) =
-            self.membership.clone().expect("the first entry names the members");
+            self.membership.clone().expect("the first entry is a membership");
         let meta = SnapshotMeta {
             last: self.applied,
             term,
@@ -371,15 +359,13 @@ impl<S: StateMachine> Applier<S> {
         (meta, Box::new(write))
     }
 
-    /// Restores the state machine and the client sessions from a snapshot. `meta` describes the snapshot, and `source` supplies the bytes that
-    /// [`snapshot`](Self::snapshot) wrote.
+    /// Restores the state machine and the session table from what [`snapshot`](Self::snapshot) wrote.
     ///
     /// # Errors
-    /// If `source` cannot be read, if the sessions in it exceed their limits, or if bytes remain after the state machine has read its state. After an
-    /// error, this applier must not be used.
     ///
-    /// The error kind `Unsupported` means that the snapshot is not damaged, but needs a newer binary. If the snapshot's feature level is too new
-    /// ([`LevelTooNew`]), the call fails before it reads from `source`.
+    /// Fails if `source` cannot be read, exceeds the session limits, or has trailing bytes. The applier must not be used afterwards.
+    ///
+    /// The kind `Unsupported` means that the snapshot is intact but needs a newer binary. A feature level that is too new ([`LevelTooNew`]) is detected before anything is read.
     pub fn restore(&mut self, meta: &SnapshotMeta, source: &mut dyn io::Read) -> io::Result<()> {
         assert!(meta.last.index > self.applied.index, "a snapshot never replaces a newer state");
         LevelTooNew::check(meta.level, self.supported)
@@ -409,7 +395,7 @@ impl<S: StateMachine> Applier<S> {
         Ok(())
     }
 
-    /// Returns the input that tells the replica which index is applied after [`restore`](Self::restore) has loaded a snapshot.
+    /// Returns the report for the replica after a [`restore`](Self::restore).
     pub fn restored(&self) -> Input {
         let through = self.applied.index;
         let (forwarded, unknown_sessions, checksums) = (Vec::new(), Vec::new(), Vec::new());
@@ -418,7 +404,6 @@ impl<S: StateMachine> Applier<S> {
     }
 }
 
-/// The message of a panic.
 fn panic_message(panic: &(dyn Any + Send)) -> &str {
     let text = panic.downcast_ref::<String>().map(String::as_str);
     text.or_else(|| panic.downcast_ref::<&str>().copied()).unwrap_or("a panic without a message")
@@ -433,20 +418,18 @@ fn session_of(entry: &Entry) -> Option<u128> {
     }
 }
 
-/// Converts the stored answer `cached` into the result for the caller. If the command failed to decode, this function decodes it again to get the error
-/// text. The text is not part of the replicated state, because two versions of the program may word it differently.
+/// Converts a cached reply to the caller's result. Error messages may differ between releases and are not replicated, so a malformed command is decoded again to get one.
 fn result<S: StateMachine>(cached: &CachedReply, body: &Bytes) -> Result<(), ProposeError> {
     match cached {
         CachedReply::Reply(_) => Ok(()),
         CachedReply::Malformed => Err(ProposeError::Malformed(match S::Command::decode(body) {
             Err(error) => error.message,
-            Ok(_) => "it was skipped or refused when it was first applied".into(),
+            Ok(_) => "it was skipped or rejected when it was first applied".into(),
         })),
     }
 }
 
-/// Mixes the outcome of a command into the state hash: the bytes of a reply, or the number of an error. The text of an error is left out: during
-/// a rolling upgrade two binaries may word it differently, and the comparison of the hashes would stop healthy nodes.
+/// Mixes a reply, or an error's number, into the state hash. Error messages are left out, or rewording one would stop healthy nodes during a rolling upgrade.
 fn mix_outcome(state: u64, outcome: Result<&[u8], &ProposeError>) -> u64 {
     match outcome {
         Ok(reply) => mix_bytes(mix(state, 1), reply),
@@ -456,7 +439,6 @@ fn mix_outcome(state: u64, outcome: Result<&[u8], &ProposeError>) -> u64 {
 
 /// The capacity to which the reply buffer shrinks after a long reply, in bytes.
 const REPLY_BUFFER_BYTES: usize = 64 << 10;
-/// Seed for the hash of commands.
 const COMMAND_HASH_SEED: u64 = 0x7175_6f72_6174_6501;
 /// The format of the snapshots that this binary writes and reads.
 const FORMAT_VERSION: u64 = 1;

@@ -1,9 +1,6 @@
-//! Detects state machines that compute different results from the same entries. Possible causes: a bug in `apply` (a clock, a random number, the
-//! order of a hash map), a flipped bit in memory, a different binary.
+//! Detects nodes that compute different results from the same entries, because of non-determinism in `apply`, bad memory, or a mismatched binary.
 //!
-//! The applier keeps a running hash of all outcomes. At each index that is a multiple of [`CHECKSUM_INTERVAL`], the nodes exchange this hash as a
-//! *state mark* and compare it with their own. If a quorum agrees on another hash, the node stops at once, before more callers see its state. If
-//! no quorum agrees, it is unknown which node is right: all continue, and the difference is reported.
+//! The applier keeps a running hash of all outcomes, and nodes exchange it every [`CHECKSUM_INTERVAL`] entries. A node whose checksum differs from a quorum's stops before more callers see its state. Without a quorum nobody knows who is right, so all continue and report the mismatch.
 
 use std::collections::BTreeMap;
 
@@ -11,62 +8,54 @@ use quorate_raft::entry::Membership;
 use quorate_raft::quorum;
 use quorate_raft::types::{Index, NodeId};
 
-/// The state hash of a node at an index.
+/// A node's state hash at a log index.
 #[derive(Copy, Clone, PartialEq, Eq, Debug)]
 pub struct StateChecksum {
-    /// The log index at which the state hash was taken. Nodes compare their hashes only at multiples of [`CHECKSUM_INTERVAL`].
+    /// A multiple of [`CHECKSUM_INTERVAL`].
     pub index: Index,
     /// The hash of all outcomes up to this index.
     pub hash: u64,
 }
 
-/// The nodes compare their state hashes each time after this many entries. The number must be the same on all nodes.
+/// The number of entries between two checksums. It must be the same on all nodes.
 pub const CHECKSUM_INTERVAL: u64 = 64;
 
-/// A node ignores a peer's state hash if its log index is too far from the index of the node's own newest hash. This is the maximum distance, in
-/// units of `CHECKSUM_INTERVAL` entries.
+/// How far, in checksum intervals, a peer's checksum may be from this node's newest.
 const MAX_AHEAD_LEN: u64 = 512;
-/// The maximum number of log indices for which state hashes are kept. It allows for `MAX_AHEAD_LEN` hashes older than this node's newest hash, and
-/// the same number of newer hashes.
+/// `MAX_AHEAD_LEN` on either side of this node's newest checksum.
 const MAX_CHECKSUMS_LEN: usize = 1_024;
 
-/// The state of this node differs from that of other nodes.
+/// This node's state differs from that of other nodes.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Divergence {
-    /// The log index at which the state hashes of the nodes differ. The states diverged at this index or earlier.
+    /// The index of the mismatch. The states diverged at or before it.
     pub index: Index,
-    /// The nodes whose hash differs from that of this node, in order.
+    /// The nodes with a different checksum, in id order.
     pub from: Vec<NodeId>,
-    /// Whether a quorum agrees on a state hash that differs from this node's hash. If so, this node must stop.
+    /// Whether a quorum agrees on a different checksum. If so, this node must stop.
     pub outvoted: bool,
 }
 
-/// Collects the state hashes of this node and of its peers, and compares them to detect diverged state machines.
 #[derive(Debug, Default)]
 pub(crate) struct DivergenceDetector {
-    /// The state hashes, by log index and node.
+    /// Checksums by index and node.
     checksums: BTreeMap<Index, BTreeMap<NodeId, u64>>,
-    /// The log index of this node's newest state hash.
+    /// The index of this node's newest checksum.
     own_last: Index,
-    /// This node's state hashes that were not sent to the peers yet.
     unsent: Vec<StateChecksum>,
-    /// The last tick in which this node sent state hashes.
     sent_tick: Option<u64>,
-    /// The highest log index at which a state hash mismatch was reported. Further mismatches up to this index are not reported, unless a quorum
-    /// agrees on one hash and this node's hash differs.
+    /// Mismatches up to this index are not reported again, unless this node is outvoted.
     reported_through: Index,
 }
 
 impl DivergenceDetector {
-    /// Takes this node's new state hashes, to send them. Returns hashes at most once in each tick, so that they cause few messages under load.
-    /// Later hashes wait for a turn in a later tick, which is at most one heartbeat away while there is a leader.
+    /// Takes the unsent checksums, at most once per tick to limit traffic under load. The rest wait for a later turn, at most a heartbeat away.
     pub(crate) fn take_due(&mut self, tick: u64) -> Option<Vec<StateChecksum>> {
         let is_due = !self.unsent.is_empty() && self.sent_tick.replace(tick) != Some(tick);
         is_due.then(|| std::mem::take(&mut self.unsent))
     }
 
-    /// The hashes of this node that contradict `checksums` of the peer `from`. Hashes that the peer has sent before are skipped, so that two nodes do
-    /// not contradict each other for ever.
+    /// Returns this node's checksums that contradict those of `from`. Ones it has sent before are skipped, or two nodes would contradict each other forever.
     pub(crate) fn mismatches(
         &self,
         node: NodeId,
@@ -82,9 +71,7 @@ impl DivergenceDetector {
         checksums.iter().filter_map(mismatch).collect()
     }
 
-    /// Stores the state hashes `checksums` that the node `from` computed. At the log index of each one, compares this node's hash with the hashes of the peers.
-    ///
-    /// `node` is the id of this node, and may equal `from`. A restarted peer may send a hash for the same index again; the new hash replaces the old one.
+    /// Records the checksums of `from`, which may be this node, and compares them. A restarted peer may resend an index; the newer value wins.
     pub(crate) fn on_checksums(
         &mut self,
         membership: &Membership,
@@ -101,8 +88,7 @@ impl DivergenceDetector {
         } else if !membership.members().contains(&from) {
             return None;
         }
-        // Ignore a state hash if its log index is far from the index of this node's newest hash. `self.checksums` has a size limit, so such hashes could
-        // evict hashes that were not compared yet.
+        // The table is bounded, so far-off checksums could evict ones that were not compared yet.
         let reach = MAX_AHEAD_LEN * CHECKSUM_INTERVAL;
         let near = self.own_last.0.saturating_sub(reach)..=self.own_last.0.saturating_add(reach);
         let mut found: Option<Divergence> = None;
@@ -116,8 +102,7 @@ impl DivergenceDetector {
             let differing: Vec<NodeId> = others.clone().map(|(peer, _)| *peer).collect();
             let has_quorum = |hash| quorum::has_quorum(membership, |voter| hashes.get(&voter) == Some(hash));
             let outvoted = others.map(|(_, hash)| hash).any(has_quorum);
-            // Only one hash mismatch is returned. Prefer the first mismatch in which a quorum agrees on a hash other than this node's. Otherwise
-            // return the first mismatch that was not reported before.
+            // Report one mismatch: the first that outvotes this node, or else the first new one.
             let is_new = outvoted || (!differing.is_empty() && index > self.reported_through);
             if is_new && found.as_ref().is_none_or(|found| outvoted && !found.outvoted) {
                 found = Some(Divergence { index, from: differing, outvoted });
@@ -133,8 +118,7 @@ impl DivergenceDetector {
     }
 }
 
-/// Whether the state hashes that a peer has sent are well-formed. There must not be too many, and their log indices must be ascending multiples of
-/// `CHECKSUM_INTERVAL`.
+/// Whether a peer's checksums are few enough, and at ascending multiples of `CHECKSUM_INTERVAL`.
 pub(crate) fn is_well_formed(checksums: &[StateChecksum]) -> bool {
     let is_aligned = |checksum: &StateChecksum| checksum.index.0.is_multiple_of(CHECKSUM_INTERVAL);
     checksums.len() <= MAX_CHECKSUMS_LEN

@@ -1,4 +1,4 @@
-//! The batches of committed entries on their way to the applier.
+//! Flow control between the replica and the applier.
 
 use std::collections::VecDeque;
 
@@ -6,25 +6,22 @@ use quorate_raft::types::Index;
 
 use crate::config::ReplicaConfig;
 
-/// Tracks the progress of the applier. `through` is the last log index that may be applied, `dispatched` the last one given to the applier, and `applied`
-/// the last one finished: `applied <= dispatched <= through`.
+/// The applier's progress: `applied <= dispatched <= through`.
 ///
-/// Invariant: batches of entries never overlap, and leave a gap only where a snapshot replaces entries. At most `max_apply_inflight` batches of
-/// entries are in flight; the restore of a snapshot may come on top of these.
+/// Batches never overlap, and leave a gap only where a snapshot replaces entries. At most `max_apply_inflight` are in flight, plus one snapshot restore.
 #[derive(Debug, Default)]
 pub(crate) struct ApplyQueue {
     /// Entries up to this index may be applied.
     pub(crate) through: Index,
-    /// Entries up to this index were handed to the applier.
+    /// Entries up to this index were dispatched to the applier.
     pub(crate) dispatched: Index,
     /// Entries up to this index were applied.
     pub(crate) applied: Index,
-    /// The batches that the applier has not finished. For each batch: its last index, and the time at which it was sent to the applier, in microseconds.
+    /// The last index and the dispatch time, in microseconds, of each unfinished batch.
     pub(crate) inflight: VecDeque<(Index, u64)>,
     /// Whether the next batch is being read back from the log.
     fetching: bool,
-    /// The last index of the snapshot that is being installed. Once the installation is durable, the applier restores the snapshot instead of
-    /// applying the entries up to this index.
+    /// The last index of the snapshot being installed. Once that is durable, the applier restores it instead of applying entries up to it.
     pub(crate) installing: Option<Index>,
     /// The last index of the last snapshot that was given to the applier.
     restoring: Index,
@@ -36,7 +33,7 @@ impl ApplyQueue {
         ApplyQueue { through: applied, dispatched: applied, applied, ..ApplyQueue::default() }
     }
 
-    /// Whether a snapshot is being installed or restored. Meanwhile the node fetches no other snapshot, which could replace the file in use.
+    /// While this is true, fetching another snapshot could replace the file in use.
     pub(crate) fn is_installing_snapshot(&self) -> bool {
         self.installing.is_some() || self.restoring > self.applied
     }
@@ -47,8 +44,7 @@ impl ApplyQueue {
         self.installing = Some(last);
     }
 
-    /// If a received snapshot has become durable, returns its last index. The applier must then restore that snapshot. This queue counts the restore
-    /// as one batch in flight.
+    /// Returns the last index of an installed snapshot once it is durable, and counts its restore as a batch in flight.
     pub(crate) fn take_restore(&mut self, now_us: u64) -> Option<Index> {
         let last = self.installing.filter(|last| self.through >= *last)?;
         self.installing = None;
@@ -58,14 +54,13 @@ impl ApplyQueue {
         Some(last)
     }
 
-    /// The protocol allows entries up to `through` to be applied.
+    /// Raft allows entries up to `through` to be applied.
     pub(crate) fn on_apply_through(&mut self, through: Index) {
-        assert!(through >= self.through, "the index up to which entries may be applied never falls");
+        assert!(through >= self.through, "the index up to which entries may be applied never decreases");
         self.through = through;
     }
 
-    /// Returns the first and the last index of the next batch for the applier. `None` if no entries wait, if too many batches are in flight, or while
-    /// a read from the log or a snapshot installation is in progress.
+    /// Returns the index range of the next batch, if one can be dispatched now.
     pub(crate) fn next(&self, config: &ReplicaConfig) -> Option<(Index, Index)> {
         if self.fetching
             || self.installing.is_some()
@@ -90,7 +85,6 @@ impl ApplyQueue {
         self.installing.is_none() && first == Some(self.dispatched.next())
     }
 
-    /// The entries `first` to `last` are handed to the applier.
     pub(crate) fn on_dispatched(&mut self, first: Index, last: Index, now_us: u64) {
         assert!(!self.fetching, "no batch overtakes one that is being read back");
         assert!(first == self.dispatched.next(), "batches are consecutive");
@@ -99,10 +93,9 @@ impl ApplyQueue {
         self.inflight.push_back((last, now_us));
     }
 
-    /// The applier has finished the oldest batch. Returns the time at which the batch was handed over, in microseconds.
+    /// Completes the oldest batch and returns its dispatch time in microseconds.
     pub(crate) fn on_applied(&mut self, through: Index) -> u64 {
-        let (last, dispatched_us) =
-            self.inflight.pop_front().expect("only a batch that was handed over is applied");
+        let (last, dispatched_us) = self.inflight.pop_front().expect("only a dispatched batch is applied");
         assert!(last == through, "batches are applied whole and in order");
         assert!(
             through > self.applied && through <= self.dispatched,

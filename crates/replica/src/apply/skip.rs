@@ -1,5 +1,4 @@
-//! Identifies the log entries that an operator wants skipped because their commands make `apply` panic. Unless it is skipped, an entry that causes a
-//! panic stops every node again after each restart (ADR 10).
+//! Skipping an entry whose command makes `apply` panic, which would otherwise stop every node after each restart (ADR 10).
 
 use std::fmt;
 use std::str::FromStr;
@@ -9,8 +8,7 @@ use quorate_raft::types::{EntryId, Index, Term};
 
 use crate::hash::mix_bytes;
 
-/// Names a log entry that an operator wants skipped because its command makes `apply` panic. The panic message shows the name as
-/// `term:index:checksum`, and the operator copies it. The checksum of the command ensures that a typing error does not select a different entry.
+/// An entry to skip, written `term:index:checksum` as in the panic message. The checksum of the command keeps a typo from selecting a different entry.
 #[derive(Copy, Clone, PartialEq, Eq, Debug)]
 pub struct SkippedEntry {
     id: EntryId,
@@ -18,12 +16,10 @@ pub struct SkippedEntry {
 }
 
 impl SkippedEntry {
-    /// Identifies an entry by its `id` and the checksum of its `command`.
     pub(crate) fn new(id: EntryId, command: &Bytes) -> SkippedEntry {
         SkippedEntry { id, checksum: mix_bytes(CHECKSUM_SEED, command) }
     }
 
-    /// Whether `self` identifies the entry with the given `id` and `command`.
     pub(crate) fn is(&self, id: EntryId, command: &Bytes) -> bool {
         self.id == id && *self == SkippedEntry::new(id, command)
     }
@@ -55,5 +51,4 @@ impl FromStr for SkippedEntry {
     }
 }
 
-/// Seed for the checksum of commands.
 const CHECKSUM_SEED: u64 = 0x7175_6f72_6174_6502;

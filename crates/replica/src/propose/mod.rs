@@ -23,7 +23,6 @@ use crate::trace::{LeaderTrace, Step, StepKind, Trace};
 use crate::wire::{ForwardResponse, PeerMessage};
 
 impl Replica {
-    /// A local caller proposes a command.
     pub(crate) fn on_propose(
         &mut self,
         ticket: Ticket,
@@ -48,7 +47,6 @@ impl Replica {
         self.admit(Origin::Local(ticket), command, bytes, explain, timeout);
     }
 
-    /// Whether a command may be accepted.
     fn check_admission(&self, command: &CommandEnvelope) -> Result<(), ProposeError> {
         let bytes = command.body.len();
         let max_bytes = self.config.max_command_bytes;
@@ -57,14 +55,13 @@ impl Replica {
         }
         command.check_caller().map_err(|error| ProposeError::Malformed(error.message))?;
         if self.raft.is_paused() {
-            // Refuse the proposal, because this node would be unable to apply it. With a full disk, the node can neither lead nor store the entries
-            // of another leader.
+            // With a full disk the node can neither lead nor store the leader's entries.
             return Err(ProposeError::DiskFull);
         }
         if self.is_removed() {
             return Err(ProposeError::Removed);
         }
-        // The leader has just refused proposals of this node because it was overloaded. It would refuse new ones too.
+        // The leader just rejected a proposal as overloaded, and would reject this one too.
         let is_leader_overloaded = !self.is_leader() && self.tick < self.leader_overloaded_until;
         let full = self.proposals.len() >= self.config.max_pending_len
             || self.proposals.bytes + bytes > self.config.max_pending_bytes
@@ -73,14 +70,12 @@ impl Replica {
         if full { Err(ProposeError::Overloaded) } else { Ok(()) }
     }
 
-    /// Whether this node leads and too many committed entries wait for its applier. A follower has no such limit: while it catches up, it can still
-    /// forward proposals to the leader.
+    /// Only the leader limits apply lag: a follower can still forward proposals while it catches up.
     fn is_applier_behind(&self) -> bool {
         self.is_leader() && self.apply.through.0 - self.apply.applied.0 > self.config.max_apply_lag_len
     }
 
-    /// Queues a proposal to be sent in this turn. If `explain` is set, also starts a trace of the proposal's progress, unless `max_traces_len`
-    /// proposals are already being traced.
+    /// Queues a proposal to be sent in this turn.
     fn admit(&mut self, origin: Origin, command: Command, bytes: usize, explain: bool, timeout: u64) {
         let (number, now_us) = (self.next_number(), self.now.monotonic_us);
         let mut trace = None;
@@ -109,16 +104,14 @@ impl Replica {
             Origin::Local(_) | Origin::Node => self.proposals.bytes += bytes,
         }
         let deadline = self.tick.saturating_add(timeout);
-        self.proposals.callers.insert(number, origin, proposal, self.tick, deadline);
+        self.proposals.requests.insert(number, origin, proposal, self.tick, deadline);
     }
 
-    /// Handles proposals that `peer` has forwarded here because it believes that this node leads.
     pub(crate) fn on_forward(&mut self, peer: NodeId, proposals: Vec<(Ticket, Bytes, bool)>) {
         for (ticket, command, explain) in proposals {
             self.metrics.forwards_received += 1;
             if self.proposals.forwarded.contains(&(peer, ticket)) {
-                // Ignore a duplicate of a waiting proposal. The peer gets its answer when the first copy is applied or this node loses the
-                // leadership.
+                // A retransmission. The pending copy will produce the response.
                 continue;
             }
             if !self.leads_since_last_turn() {
@@ -130,14 +123,13 @@ impl Replica {
             } else {
                 let bytes = command.len();
                 let command = Command::Encoded { bytes: command, own: None };
-                // No timeout here: the forwarding peer has its own timeout for the proposal.
+                // The forwarding peer enforces the timeout.
                 self.admit(Origin::Peer(peer, ticket), command, bytes, explain, u64::MAX);
             }
         }
     }
 
-    /// Sends all due proposals to the leader, or passes them to the Raft core if this node leads. Several proposals share a message up to its size
-    /// limit. Without a leader the proposals wait.
+    /// Forwards the due proposals to the leader in batches, or submits them to Raft on the leader. Without a leader they wait.
     pub(crate) fn send_proposals(&mut self) {
         let Some(leader) = self.raft.leader() else {
             return self.reject_unsent();
@@ -145,7 +137,7 @@ impl Replica {
         let (now_us, timestamp_ms) = (self.now.monotonic_us, self.now.wall_ms);
         let mut batch = Vec::new();
         let mut bytes = 0;
-        while let Some(number) = self.proposals.callers.next_to_send(self.tick) {
+        while let Some(number) = self.proposals.requests.next_to_send(self.tick) {
             let Some((proposal, command)) = self.proposals.encoded(number) else {
                 self.open_session();
                 continue;
@@ -165,7 +157,7 @@ impl Replica {
             bytes += command.len();
             batch.push((Ticket(number), command, proposal.trace.is_some()));
             self.metrics.forwards_sent += 1;
-            self.proposals.callers.send_at(number, self.tick + self.config.forward_retry_ticks);
+            self.proposals.requests.send_at(number, self.tick + self.config.forward_retry_ticks);
             if bytes >= self.config.max_forward_bytes {
                 self.send(leader, PeerMessage::Forward { proposals: std::mem::take(&mut batch) });
                 bytes = 0;
@@ -176,8 +168,7 @@ impl Replica {
         }
     }
 
-    /// Called while no leader is known. If this node has a full disk or was removed from the cluster, its unsent proposals are refused at once. If
-    /// this node was removed, its sent proposals also fail, with an unknown outcome: no leader will answer them.
+    /// With no leader known, fails unsent proposals early if the disk is full or this node was removed. On a removed node, sent proposals fail too, with an unknown outcome.
     fn reject_unsent(&mut self) {
         let removed = self.is_removed();
         if !removed && !self.raft.is_paused() {
@@ -186,7 +177,7 @@ impl Replica {
         let is_rejected = |caller: &Pending<PendingProposal>| {
             matches!(caller.origin, Origin::Local(_)) && (removed || !caller.request.sent)
         };
-        for number in self.proposals.callers.all(is_rejected) {
+        for number in self.proposals.requests.all(is_rejected) {
             let was_sent = self.proposals.get_mut(number).is_some_and(|proposal| proposal.sent);
             let error = match (was_sent, removed) {
                 (true, _) => ProposeError::TimedOut,
@@ -197,7 +188,7 @@ impl Replica {
         }
     }
 
-    /// Sends the command that opens the node's own session, unless that is under way.
+    /// Opens the node's own session, unless that is already in progress.
     fn open_session(&mut self) {
         if let Some(command) = self.proposals.session.open() {
             let bytes = command.encode().expect("an envelope without a body is within all limits");
@@ -206,7 +197,7 @@ impl Replica {
         }
     }
 
-    /// Proposes a command of the leader itself; no caller waits for it. Returns the number of the proposal.
+    /// Proposes a command of the leader's own, with no waiter. Returns its request number.
     pub(crate) fn propose_internal(&mut self, kind: CommandKind, body: Bytes) -> u64 {
         let envelope = CommandEnvelope { kind, body, ..CommandEnvelope::default() };
         let command = envelope.encode().expect("an envelope without other fields is within all limits");
@@ -215,33 +206,32 @@ impl Replica {
         ticket
     }
 
-    /// After a leader change, schedules a resend of the proposals that were forwarded to an earlier leader or were refused.
+    /// Resends forwarded and rejected proposals to the current leader.
     pub(crate) fn send_to_new_leader(&mut self) {
         let is_elsewhere = |caller: &Pending<PendingProposal>| {
             matches!(caller.request.stage, Stage::Forwarded(_) | Stage::Rejected)
         };
-        for number in self.proposals.callers.all(is_elsewhere) {
-            self.proposals.callers.send_at(number, self.tick);
+        for number in self.proposals.requests.all(is_elsewhere) {
+            self.proposals.requests.send_at(number, self.tick);
         }
     }
 
-    /// This node has lost the leadership. The peers whose proposals are not committed are told at once: they retry at the next leader with the
-    /// same request id. Local proposals wait, because this node will see in its log whether their entries are committed.
+    /// On losing leadership, tells peers to retry their uncommitted proposals elsewhere. Local proposals keep waiting: the log will show whether they commit.
     pub(crate) fn redirect_forwarded(&mut self) {
         let is_lost = |caller: &Pending<PendingProposal>| {
             caller.origin.is_peer() && !matches!(caller.request.stage, Stage::Dispatched(_))
         };
-        for number in self.proposals.callers.all(is_lost) {
+        for number in self.proposals.requests.all(is_lost) {
             self.retry(number, false);
         }
     }
 
-    /// The protocol has appended a proposal to the log of this leader.
+    /// Raft appended a proposal to this leader's log.
     pub(crate) fn on_accepted(&mut self, number: u64, entry: EntryId) {
         let Some(proposal) = self.proposals.get_mut(number) else {
             return self.timer.on_accepted(number, entry.index);
         };
-        assert!(proposal.stage == Stage::Submitted, "only an offered proposal is accepted");
+        assert!(proposal.stage == Stage::Submitted, "only a submitted proposal is accepted");
         proposal.stage = Stage::Appended(entry);
         proposal.sent = true;
         if let Some(trace) = &mut proposal.trace {
@@ -251,22 +241,21 @@ impl Replica {
         self.waiters.push_back((entry.index, number));
     }
 
-    /// The Raft core of this node has refused a proposal, so the proposal is not in the log.
+    /// Raft refused a proposal, so it is not in the log.
     pub(crate) fn on_refused(&mut self, number: u64, refusal: Refusal) {
-        let Some(caller) = self.proposals.callers.get_mut(number) else {
+        let Some(caller) = self.proposals.requests.get_mut(number) else {
             let retry_tick = self.tick.saturating_add(self.config.retry_delay_ticks);
             return self.timer.on_refused(number, retry_tick);
         };
         let (origin, proposal) = (caller.origin, &caller.request);
-        assert!(proposal.stage == Stage::Submitted, "only an offered proposal is refused");
+        assert!(proposal.stage == Stage::Submitted, "only a submitted proposal is refused");
         let error = match refusal {
-            // The refusal is temporary, so retry the proposal: soon another node will lead, or this leader will accept proposals again.
+            // Temporary: soon another node leads, or this one accepts proposals again.
             Refusal::NotLeader { .. } | Refusal::TransferInProgress => return self.retry(number, false),
             Refusal::TooLarge => {
                 ProposeError::TooLarge { bytes: proposal.bytes, max_bytes: self.config.max_command_bytes }
             }
-            // The leader is overloaded or its disk is full. Retry the proposal if it is not from a local caller, or if an earlier attempt may still
-            // be applied. Fail all other proposals at once, because retrying them would fill the queue.
+            // Retry if an earlier attempt may still be applied, or if the proposal is not a local caller's. Fail the rest, whose retries would only fill the queue.
             Refusal::Overloaded | Refusal::DiskFull
                 if proposal.sent || !matches!(origin, Origin::Local(_)) =>
             {
@@ -278,16 +267,15 @@ impl Replica {
         self.complete(number, Err(error), None);
     }
 
-    /// Handles the answer of node `from` to a proposal, read request or cluster request that this node forwarded to it.
+    /// Handles the response to a forwarded proposal, read or admin request.
     pub(crate) fn on_forward_response(&mut self, from: NodeId, number: u64, response: ForwardResponse) {
         let is_read = self.reads.was_sent_to(number, from);
         let proposal = self.proposals.get_mut(number).filter(|proposal| proposal.sent_to.contains(&from));
-        // Ignore a late refusal if the proposal was sent to another node since.
+        // A late rejection is ignored if the proposal has since been sent elsewhere.
         let (was_asked, is_at_sender) =
             proposal.map_or((false, false), |proposal| (true, proposal.stage == Stage::Forwarded(from)));
         match response {
-            // All copies of a proposal have the same outcome. So accept the outcome from any node to which the proposal was ever forwarded, even if
-            // the proposal was sent elsewhere since.
+            // All copies of a proposal have the same outcome, so accept it from any node that was sent one.
             ForwardResponse::Proposal(ProposalResponse { outcome, trace }) if was_asked => {
                 self.complete(number, outcome, trace);
             }
@@ -311,9 +299,9 @@ impl Replica {
         }
     }
 
-    /// Another entry has replaced the entry of this proposal. The proposal is sent to the leader again, under the same request id.
+    /// The proposal's entry was overwritten, so resend it under the same request id.
     pub(crate) fn on_replaced(&mut self, number: u64) {
-        let Some(caller) = self.proposals.callers.get_mut(number) else { return };
+        let Some(caller) = self.proposals.requests.get_mut(number) else { return };
         if !matches!(caller.request.stage, Stage::Appended(_)) {
             return;
         }
@@ -321,7 +309,7 @@ impl Replica {
             return self.retry(number, false);
         }
         caller.request.stage = Stage::Rejected;
-        self.proposals.callers.send_at(number, self.tick);
+        self.proposals.requests.send_at(number, self.tick);
     }
 
     /// The log was truncated after `last`. Retries the proposals whose entries were removed.
@@ -332,13 +320,10 @@ impl Replica {
         }
     }
 
-    /// Retries a refused proposal after a pause. While the leader is overloaded, the pause doubles with each attempt: otherwise the retries alone
-    /// would keep the leader busy.
-    ///
-    /// If a peer forwarded the proposal, this function only sends the refusal to that peer, which then retries.
+    /// Retries a rejected proposal after a delay, with exponential backoff while the leader is overloaded. A forwarded proposal is returned to its peer, which retries instead.
     fn retry(&mut self, number: u64, overloaded: bool) {
-        let pause = self.next_retry_tick() - self.tick;
-        let Some(caller) = self.proposals.callers.get_mut(number) else { return };
+        let delay = self.next_retry_tick() - self.tick;
+        let Some(caller) = self.proposals.requests.get_mut(number) else { return };
         if let Origin::Peer(peer, ticket) = caller.origin {
             drop(self.proposals.remove(number));
             let response = if overloaded { ForwardResponse::Overloaded } else { ForwardResponse::NotLeader };
@@ -348,17 +333,14 @@ impl Replica {
         proposal.stage = Stage::Rejected;
         proposal.overloads = if overloaded { (proposal.overloads + 1).min(MAX_OVERLOADS_COUNTED) } else { 0 };
         let doublings = u32::from(proposal.overloads.saturating_sub(1));
-        self.proposals.callers.send_at(number, self.tick + (pause << doublings));
+        self.proposals.requests.send_at(number, self.tick + (delay << doublings));
     }
 
-    /// Returns the caller that waits for proposal `number`, so that the applier can answer that caller.
-    ///
-    /// `committed` is the entry that was committed at the proposal's index. If it is not the proposal's entry, this method retries the proposal and
-    /// returns `None`.
+    /// Returns the waiter for a proposal whose index has committed. If `committed` is a different entry, retries the proposal instead.
     pub(crate) fn take_waiter(&mut self, number: u64, committed: EntryId) -> Option<Waiter> {
-        let caller = self.proposals.callers.get_mut(number)?;
+        let caller = self.proposals.requests.get_mut(number)?;
         let Stage::Appended(entry) = caller.request.stage else {
-            // The proposal no longer waits for this entry, for example because it was sent to a leader again.
+            // It was resent in the meantime.
             return None;
         };
         if entry != committed {
@@ -385,9 +367,8 @@ impl Replica {
         Some(Waiter { index, ticket, forwarded: false, trace })
     }
 
-    /// Ends the proposals that have reached their timeout.
     pub(crate) fn expire_proposals(&mut self) {
-        for number in self.proposals.callers.expired(self.tick) {
+        for number in self.proposals.requests.expired(self.tick) {
             let proposal = self.proposals.get_mut(number).expect("an expired proposal is waiting");
             let error = if proposal.sent {
                 ProposeError::TimedOut
@@ -400,7 +381,7 @@ impl Replica {
         }
     }
 
-    /// Ends a proposal and answers its caller. `steps` are the trace steps that the leader recorded.
+    /// Completes a proposal. `steps` is the leader's part of the trace.
     pub(crate) fn complete(&mut self, number: u64, mut outcome: ProposeResult, steps: Option<Vec<Step>>) {
         let Some(Pending { origin, request: proposal, .. }) = self.proposals.remove(number) else {
             return;
@@ -414,10 +395,9 @@ impl Replica {
                 if is_own {
                     self.proposals.session.on_opened(&outcome);
                 }
-                // This node's attempt to open its own session has ended. Retry the proposals that waited for a request id from that session. If the
-                // attempt failed, the retry starts a new attempt.
+                // Resume the proposals that were waiting for the session. If opening it failed, they trigger a new attempt.
                 for number in std::mem::take(&mut self.proposals.awaiting_id) {
-                    self.proposals.callers.send_at(number, self.tick);
+                    self.proposals.requests.send_at(number, self.tick);
                 }
                 return;
             }
@@ -426,8 +406,8 @@ impl Replica {
                 let (bytes, max_bytes) =
                     (outcome.as_ref().map_or(0, Bytes::len), self.config.max_reply_bytes);
                 if bytes > max_bytes {
-                    // The reply is too large for a frame and would be dropped. Then the peer would ask for it again until its timeout.
-                    let why = format!("it has {bytes} bytes, and the leader can send {max_bytes} at most");
+                    // The transport would drop it, and the peer would retry until it timed out.
+                    let why = format!("it is {bytes} bytes, and the leader can send at most {max_bytes}");
                     outcome = Err(ProposeError::ReplyMalformed(why));
                 }
                 return self.respond(
@@ -438,8 +418,7 @@ impl Replica {
             }
         };
         if is_own && outcome == Err(ProposeError::SessionUnknown) {
-            // The cluster has closed the session. An earlier copy of this request may have been applied before that, so its outcome is unknown.
-            // Proposals that were never sent get their ids from a new session.
+            // The session expired, possibly after an earlier copy was applied. Unsent proposals get their ids from a new session.
             self.proposals.session.replace();
         }
         let trace =
@@ -474,6 +453,5 @@ impl Replica {
     }
 }
 
-/// Limits the exponential backoff of a proposal that is refused as overloaded. The retry pause stops doubling after this many refusals in a row. It
-/// is then 32 times the first pause.
+/// Caps the backoff at 32 times the initial delay.
 const MAX_OVERLOADS_COUNTED: u8 = 6;

@@ -1,5 +1,4 @@
-//! The unanswered proposals: those of local callers, and those that peers have forwarded to this node as the leader. A proposal may be sent many
-//! times, always under the same request id, and is answered exactly once.
+//! Proposals in flight, from local callers and, on the leader, from peers. A proposal may be sent many times, always under the same request id.
 
 use std::collections::BTreeSet;
 
@@ -12,30 +11,28 @@ use crate::request::{CommandEnvelope, RequestId};
 use crate::session::node_session::NodeSession;
 use crate::trace::Trace;
 
-/// All unanswered proposals.
 #[derive(Debug)]
 pub(crate) struct Proposals {
-    pub(crate) callers: PendingRequests<PendingProposal>,
-    /// Peer and ticket of each proposal that was forwarded to this node, so that a repeated message adds no duplicate.
+    pub(crate) requests: PendingRequests<PendingProposal>,
+    /// Detects a retransmitted forward.
     pub(crate) forwarded: BTreeSet<(NodeId, Ticket)>,
-    /// The total size of the commands in unanswered proposals, in bytes. Proposals that peers have forwarded do not count.
+    /// The command bytes of pending local proposals.
     pub(crate) bytes: usize,
     /// Proposals that wait for the node's own session to open.
     pub(crate) awaiting_id: Vec<u64>,
     /// The session that gives a request id to proposals without one.
     pub(crate) session: NodeSession,
-    /// The free part of the block into which local proposals are encoded. Consecutive entries share a block, so they need no allocation
-    /// of their own, and the other threads read them from consecutive addresses.
+    /// Spare capacity for encoding local proposals. Consecutive entries share a block, which saves an allocation each and keeps them adjacent in memory.
     pub(crate) block: BytesMut,
 }
 
 #[derive(Debug)]
 pub(crate) struct PendingProposal {
     pub(crate) command: Command,
-    /// The size of the command's body. For a proposal of a peer, that of the encoded command.
+    /// The size of the body or, for a forwarded proposal, of the whole envelope.
     pub(crate) bytes: usize,
     pub(crate) stage: Stage,
-    /// The peers to which the proposal was forwarded. Answers from other peers are ignored.
+    /// Only these peers may respond.
     pub(crate) sent_to: BTreeSet<NodeId>,
     /// Whether the proposal was ever forwarded to a leader or appended by this node. If so, it may still be applied.
     pub(crate) sent: bool,
@@ -47,12 +44,11 @@ pub(crate) struct PendingProposal {
     pub(crate) trace: Option<Box<Trace>>,
 }
 
-/// The command of a proposal.
 #[derive(Debug)]
 pub(crate) enum Command {
-    /// The command has no request id yet, and waits for one from the node's own session.
+    /// Waiting for an id from the node's own session.
     AwaitingId(CommandEnvelope),
-    /// The command has a request id and is encoded. Each attempt sends the same bytes.
+    /// Every attempt sends these same bytes.
     Encoded {
         /// The encoded envelope.
         bytes: Bytes,
@@ -61,27 +57,26 @@ pub(crate) enum Command {
     },
 }
 
-/// The stage of a proposal.
 #[derive(Copy, Clone, PartialEq, Eq, Debug)]
 pub(crate) enum Stage {
-    /// The proposal was not sent yet.
+    /// Not sent yet.
     New,
-    /// The proposal was refused, or its entry was replaced. It will be sent again.
+    /// Rejected or overwritten, and waiting to be resent.
     Rejected,
-    /// The proposal was passed to the Raft core in this turn.
+    /// Submitted to the Raft core in this turn.
     Submitted,
-    /// The proposal is in this node's log, with the given entry id.
+    /// In this node's log.
     Appended(EntryId),
-    /// The proposal's entry is committed and was handed to the applier, which reports the outcome to this replica.
+    /// Committed and dispatched to the applier, which reports the outcome to the replica.
     Dispatched(EntryId),
-    /// The proposal was forwarded to the given leader. It is sent again if there is no answer.
+    /// Forwarded to this leader, and resent if it does not respond.
     Forwarded(NodeId),
 }
 
 impl Proposals {
     pub(crate) fn new(session: u128) -> Proposals {
         Proposals {
-            callers: PendingRequests::default(),
+            requests: PendingRequests::default(),
             forwarded: BTreeSet::new(),
             bytes: 0,
             awaiting_id: Vec::new(),
@@ -90,19 +85,19 @@ impl Proposals {
         }
     }
 
-    /// The number of unanswered local proposals, including the command that opens the node's own session.
+    /// The number of pending local proposals, including the one that opens the node's session.
     pub(crate) fn len(&self) -> usize {
-        self.callers.len() - self.forwarded.len()
+        self.requests.len() - self.forwarded.len()
     }
 
     pub(crate) fn get_mut(&mut self, number: u64) -> Option<&mut PendingProposal> {
-        self.callers.get_mut(number).map(|caller| &mut caller.request)
+        self.requests.get_mut(number).map(|caller| &mut caller.request)
     }
 
-    /// Removes a proposal. The caller of this function must answer it. `None` if it was answered before.
-    #[must_use = "a proposal that is taken out must be answered"]
+    /// Removes a proposal. Returns `None` if it has already completed.
+    #[must_use = "a removed proposal is owed a response"]
     pub(crate) fn remove(&mut self, number: u64) -> Option<Pending<PendingProposal>> {
-        let caller = self.callers.remove(number)?;
+        let caller = self.requests.remove(number)?;
         match caller.origin {
             Origin::Peer(peer, ticket) => {
                 assert!(self.forwarded.remove(&(peer, ticket)), "each has one ticket")
@@ -115,10 +110,9 @@ impl Proposals {
         Some(caller)
     }
 
-    /// Returns proposal `number` and its encoded command. A proposal without a request id first gets an id from the node's own session. If that
-    /// session is not open yet, returns `None` and queues the proposal until the session opens.
+    /// Returns a proposal and its encoded command, assigning a request id if it has none. Returns `None` and parks the proposal if the node's session is not open yet.
     pub(crate) fn encoded(&mut self, number: u64) -> Option<(&mut PendingProposal, Bytes)> {
-        let proposal = &mut self.callers.get_mut(number).expect("only waiting proposals are sent").request;
+        let proposal = &mut self.requests.get_mut(number).expect("only pending proposals are sent").request;
         let bytes = match &mut proposal.command {
             Command::Encoded { bytes, .. } => bytes.clone(),
             Command::AwaitingId(envelope) => {
@@ -137,6 +131,5 @@ impl Proposals {
     }
 }
 
-/// The usual size of a block of encoded proposals. It is small, because a block stays in memory until all its entries are dropped. A command
-/// that exceeds this size gets a larger block, which later commands may use again.
+/// Small, because a block stays in memory until all its entries are dropped. A larger command gets a larger block.
 const BLOCK_BYTES: usize = 8 << 10;

@@ -18,7 +18,7 @@ use crate::replica::Replica;
 use crate::wire::{ForwardResponse, PeerMessage};
 
 impl Replica {
-    /// A local caller wants to read, or a peer asks this node as the leader for the read index.
+    /// Accepts a local read or, on the leader, a peer's request for the read index.
     pub(crate) fn on_read(&mut self, origin: Origin) {
         if self.is_removed() || (origin.is_peer() && !self.leads_since_last_turn()) {
             return self.reject_read(origin, ReadError::Removed);
@@ -30,7 +30,7 @@ impl Replica {
         self.reads.push(Read { origin, deadline, time_ms: 0 });
     }
 
-    /// Refuses a read. A peer gets `NotLeader` instead of `error`, because the peer retries the read itself.
+    /// Fails a read. A peer gets `NotLeader` instead of `error`, so that it retries.
     pub(crate) fn reject_read(&mut self, origin: Origin, error: ReadError) {
         match origin {
             Origin::Peer(peer, ticket) => self.respond(peer, ticket, ForwardResponse::NotLeader),
@@ -42,7 +42,7 @@ impl Replica {
         }
     }
 
-    /// Schedules read requests to be sent again in this turn: the overdue requests, or every unanswered request if `all` is set.
+    /// Resends the overdue read index requests in this turn, or all of them if `all` is set.
     pub(crate) fn resend_read_requests(&mut self, all: bool) {
         for number in self.reads.stale(if all { u64::MAX } else { self.tick }) {
             self.on_read_rejected(number, self.tick);
@@ -61,8 +61,7 @@ impl Replica {
         }
     }
 
-    /// Handles the read index for read request `number`: local reads now wait for the applier, and waiting peers get the index. Returns how many
-    /// reads, local and of peers, shared the request.
+    /// Local reads now wait for the applier, and peers get the index. Returns how many reads shared the request.
     pub(crate) fn on_read_index(&mut self, number: u64, index: Index, time_ms: u64) -> u64 {
         let (peers, len) = self.reads.end(number, Some((index, time_ms)));
         for (peer, ticket) in peers {
@@ -71,8 +70,7 @@ impl Replica {
         len as u64
     }
 
-    /// Handles the refusal of the read index request `number`, which several reads may share. Reads of local callers are retried at tick `not_before`
-    /// or later. Reads of peers get the answer `NotLeader`.
+    /// Local reads are retried from tick `not_before`, and peers get `NotLeader`.
     pub(crate) fn on_read_rejected(&mut self, number: u64, not_before: u64) {
         let (peers, len) = self.reads.end(number, None);
         if len > peers.len() {
@@ -83,11 +81,11 @@ impl Replica {
         }
     }
 
-    /// Serves each read once all entries up to its read index were handed to the applier. Its `Effect::Read` follows the batches with those entries.
+    /// Serves the reads whose index has been dispatched. `Effect::Read` is ordered after those batches.
     pub(crate) fn serve_reads(&mut self) {
         let dispatched = self.apply.dispatched;
         while let Some((index, reads)) = self.reads.next_served(dispatched) {
-            assert!(index <= dispatched, "no read is served before its index is handed to the applier");
+            assert!(index <= dispatched, "no read is served before its index is dispatched to the applier");
             for read in reads {
                 let Origin::Local(ticket) = read.origin else { unreachable!("peers read themselves") };
                 self.metrics.reads_served += 1;
@@ -96,16 +94,14 @@ impl Replica {
         }
     }
 
-    /// Immediately refuses the reads that need new log entries, if this node has a full disk or was removed. Such a node receives no new entries, so
-    /// these reads would only time out.
+    /// A node that was removed or has a full disk receives no entries, so reads that need some fail now instead of timing out.
     pub(crate) fn reject_starved_reads(&mut self) {
         if self.reads.len(false) == 0 {
             return;
         }
         let (last, leaderless) = (self.raft.status().persisted, self.raft.leader().is_none());
         let error = if leaderless && self.is_removed() {
-            // This node was removed, so the leader will not answer its requests for a read index. Cancel these requests, so that the code below
-            // refuses the reads that wait for them.
+            // No leader will respond. Cancel the requests so that their reads are failed below.
             self.resend_read_requests(true);
             ReadError::Removed
         } else if self.raft.is_paused() {

@@ -1,5 +1,4 @@
-//! Linearizable reads on any node (thesis 6.4): ask the leader for the read index, wait until all entries up to it were handed to the applier,
-//! then read. All reads of a turn share one read request.
+//! Reads in flight.
 
 use std::collections::BTreeMap;
 
@@ -8,21 +7,20 @@ use quorate_raft::types::{Index, NodeId};
 use crate::input::Ticket;
 use crate::pending::Origin;
 
-/// The unanswered reads: those of local callers, and the read requests of peers to this leader.
+/// Pending reads, from local callers and, on the leader, from peers.
 ///
-/// Invariant: a read is confirmed only by a read request that was sent after the read arrived. The numbers of read requests are never used twice,
-/// not even after a restart, so a late answer never confirms a newer read.
+/// A read is confirmed only by a request sent after it arrived. Request numbers are never reused, even across restarts, so a late response cannot confirm a newer read.
 #[derive(Debug, Default)]
 pub(crate) struct Reads {
-    /// The reads for which this node must still ask the leader for a read index.
+    /// Reads not yet covered by a read index request.
     waiting: Vec<Read>,
-    /// No read request is sent before this tick, because the last one was refused. 0 after a change of the leader.
+    /// The earliest tick for the next request after a rejection. A leader change resets it.
     pub(crate) not_before: u64,
-    /// The unanswered read requests, by number. Invariant: a request with a higher number never has an earlier `resend_at`.
+    /// Requests in flight by number. `resend_at` never decreases with the number.
     requests: BTreeMap<u64, ReadRequest>,
     /// Local reads with a read index. They wait for the applier.
     confirmed: BTreeMap<Index, Vec<Read>>,
-    /// The number of unanswered reads: `[from local callers, from peers]`.
+    /// The number of pending reads: `[local, from peers]`.
     lens: [usize; 2],
     /// No read reaches its timeout before this tick.
     expiry: u64,
@@ -33,7 +31,7 @@ pub(crate) struct Read {
     pub(crate) origin: Origin,
     /// The tick at which the read times out. `u64::MAX` for a read of a peer, which has its own timeout.
     pub(crate) deadline: u64,
-    /// The time of the read, on the clock that gives entries their timestamps, in milliseconds since 1970; 0 until the leader confirms the read.
+    /// The read's time on the log's clock, in milliseconds. 0 until the leader confirms it.
     pub(crate) time_ms: u64,
 }
 
@@ -42,21 +40,18 @@ pub(crate) struct Read {
 struct ReadRequest {
     /// The leader that was asked for the read index. It may be this node.
     leader: NodeId,
-    /// The tick at which the read request is repeated if the leader has not answered.
+    /// When to resend the request.
     resend_at: u64,
     reads: Vec<Read>,
 }
 
 impl Reads {
-    /// The number of unanswered reads: of peers if `of_peers` is set, otherwise of local callers.
+    /// The number of pending reads, from peers or from local callers.
     pub(crate) fn len(&self, of_peers: bool) -> usize {
         self.lens[usize::from(of_peers)]
     }
 
-    /// Queues a read.
-    ///
-    /// After a refused read index request, this node pauses before it sends the next request. A read from a peer ends that pause, because the peer
-    /// makes its own pause after a refusal.
+    /// Queues a read. One from a peer cancels the retry delay, since the peer has its own.
     pub(crate) fn push(&mut self, read: Read) {
         let is_first = self.lens == [0, 0];
         self.expiry = if is_first { read.deadline } else { self.expiry.min(read.deadline) };
@@ -72,7 +67,7 @@ impl Reads {
         !self.waiting.is_empty() && tick >= self.not_before
     }
 
-    /// Starts one read request for all waiting reads. The parameter `leader` is the id of the leader to ask.
+    /// Starts one request for all waiting reads.
     pub(crate) fn start_request(&mut self, number: u64, leader: NodeId, resend_at: u64) {
         let last = self.requests.last_key_value();
         assert!(
@@ -84,12 +79,9 @@ impl Reads {
         self.requests.insert(number, ReadRequest { leader, resend_at, reads });
     }
 
-    /// Ends request `number`, which asked the leader for a read index on behalf of a group of reads.
+    /// Completes a request. With a read index and time in `confirmed`, its local reads wait for the applier; with `None`, for a new request.
     ///
-    /// - On success, `confirmed` holds the read index and the leader's time. The group's local reads now wait for the applier.
-    /// - On failure, `confirmed` is `None`. The group's local reads wait for a new request.
-    ///
-    /// Returns the peers that need an answer, and the size of the group (0 if the request had already ended).
+    /// Returns the peers that need a response, and the number of reads (0 if the request had already completed).
     pub(crate) fn end(
         &mut self,
         number: u64,
@@ -112,37 +104,34 @@ impl Reads {
         (peers, len)
     }
 
-    /// Returns the ids of the unanswered read requests whose retry is due at or before `tick`.
+    /// Returns the requests that are due to be resent at `tick`.
     pub(crate) fn stale(&self, tick: u64) -> Vec<u64> {
         let due = |(_, request): &(&u64, &ReadRequest)| request.resend_at <= tick;
         self.requests.iter().take_while(due).map(|(number, _)| *number).collect()
     }
 
-    /// Whether read request `number` is open and was sent to `node`.
     pub(crate) fn was_sent_to(&self, number: u64, node: NodeId) -> bool {
         self.requests.get(&number).is_some_and(|request| request.leader == node)
     }
 
-    /// Removes and returns the local reads with the lowest read index, if that index is at most `dispatched`, the last index given to the applier.
+    /// Takes the reads with the lowest read index, if it is at most `dispatched`.
     pub(crate) fn next_served(&mut self, dispatched: Index) -> Option<(Index, Vec<Read>)> {
         let first = self.confirmed.first_entry().filter(|first| *first.key() <= dispatched)?;
         self.lens[0] -= first.get().len();
         Some(first.remove_entry())
     }
 
-    /// Removes and returns the reads that this node cannot serve without new log entries. These reads have a read index above `last`, the last persisted index.
-    ///
-    /// If `leaderless` is set, also removes and returns the reads for which this node must still ask a leader for the read index.
+    /// Takes the reads whose index is above `last` and, if `leaderless`, those without an index.
     pub(crate) fn take_starved(&mut self, last: Index, leaderless: bool) -> Vec<Read> {
-        let mut refused: Vec<Read> = self.confirmed.split_off(&last.next()).into_values().flatten().collect();
+        let mut removed: Vec<Read> = self.confirmed.split_off(&last.next()).into_values().flatten().collect();
         if leaderless {
-            refused.append(&mut self.waiting);
+            removed.append(&mut self.waiting);
         }
-        self.forget(&refused);
-        refused
+        self.uncount(&removed);
+        removed
     }
 
-    /// Returns the reads that have reached their timeout, to be refused.
+    /// Takes the reads that have timed out.
     pub(crate) fn expire(&mut self, tick: u64) -> Vec<Read> {
         if self.lens == [0, 0] || tick < self.expiry {
             return Vec::new();
@@ -163,12 +152,12 @@ impl Reads {
         self.confirmed.retain(|_, reads| !reads.is_empty());
         self.requests.retain(|_, request| !request.reads.is_empty());
         self.expiry = expiry;
-        self.forget(&expired);
+        self.uncount(&expired);
         expired
     }
 
-    fn forget(&mut self, refused: &[Read]) {
-        for read in refused {
+    fn uncount(&mut self, removed: &[Read]) {
+        for read in removed {
             self.lens[usize::from(read.origin.is_peer())] -= 1;
         }
         assert!(self.lens != [0, 0] || self.waiting.is_empty(), "the number of reads is correct");
@@ -177,8 +166,8 @@ impl Reads {
     /// The next tick after `tick` at which a timeout or a retry is due.
     pub(crate) fn next_tick(&self, tick: u64) -> Option<u64> {
         let expiry = (self.lens != [0, 0]).then_some(self.expiry);
-        let pause = (!self.waiting.is_empty() && self.not_before > tick).then_some(self.not_before);
+        let delay = (!self.waiting.is_empty() && self.not_before > tick).then_some(self.not_before);
         let resend = self.requests.values().next().map(|oldest| oldest.resend_at);
-        [expiry, pause, resend].into_iter().flatten().min()
+        [expiry, delay, resend].into_iter().flatten().min()
     }
 }

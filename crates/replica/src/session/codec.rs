@@ -1,5 +1,4 @@
-//! The encoding of the tables of sessions and keys, for snapshots. Numbers are u64 in little-endian order. Each length comes before its content,
-//! and is compared with its limit before memory is allocated.
+//! The session table's encoding in snapshots. Numbers are little-endian `u64`s. Each length prefix is checked against its limit before anything is allocated.
 
 use std::io::{self, Read, Write};
 
@@ -108,7 +107,7 @@ fn read_record(source: &mut dyn Read) -> io::Result<ReplyRecord> {
     let cached = match read_array(source)? {
         [0] => CachedReply::Reply(read_bytes(source, MAX_REPLY_BYTES)?[..].into()),
         [1] => CachedReply::Malformed,
-        _ => return Err(invalid("unknown kind of answer")),
+        _ => return Err(invalid("unknown kind of cached reply")),
     };
     Ok(ReplyRecord { command_hash, cached })
 }
@@ -138,7 +137,7 @@ fn read_bytes(source: &mut dyn Read, max_bytes: usize) -> io::Result<Bytes> {
     let mut bytes = Vec::with_capacity(len.min(MAX_PREALLOCATION_BYTES));
     source.take(len as u64).read_to_end(&mut bytes)?;
     if bytes.len() < len {
-        return Err(io::Error::new(io::ErrorKind::UnexpectedEof, "the tables end too early"));
+        return Err(io::Error::new(io::ErrorKind::UnexpectedEof, "the session table is truncated"));
     }
     Ok(Bytes::from(bytes))
 }
@@ -146,7 +145,7 @@ fn read_bytes(source: &mut dyn Read, max_bytes: usize) -> io::Result<Bytes> {
 fn read_len(source: &mut dyn Read, max_len: usize) -> io::Result<usize> {
     match usize::try_from(read_number(source)?) {
         Ok(len) if len <= max_len => Ok(len),
-        _ => Err(invalid("a length above its limit")),
+        _ => Err(invalid("a length in the session table exceeds its limit")),
     }
 }
 

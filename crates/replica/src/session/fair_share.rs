@@ -1,4 +1,4 @@
-//! Decides whose entry is evicted from a full table that all principals share (ADR 39).
+//! Chooses whose entry to evict from a full table that all principals share (ADR 39).
 
 use std::cmp::Reverse;
 
@@ -33,5 +33,5 @@ pub(crate) fn victim(
 }
 
 /// For this long, in milliseconds, an entry is evicted only if its principal is the largest. It must be well above `KEY_DELAY_MS`: evicting a younger
-/// key makes the cluster refuse first attempts of that principal.
+/// key makes the cluster reject first attempts of that principal.
 const PROTECTED_MS: u64 = 5 * 60 * 1_000;

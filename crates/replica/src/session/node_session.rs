@@ -8,22 +8,21 @@ use crate::error::ProposeError;
 use crate::hash::mix;
 use crate::request::{CommandEnvelope, CommandKind, RequestId};
 
-/// The session that the node uses for proposals without a request id. Proposals use it only after the `OpenSession` command was applied. So the error
-/// `SessionUnknown` always means "the cluster has closed the session", and never "the session is not open yet".
+/// Proposals use the session only after `OpenSession` is applied, so `SessionUnknown` always means that it expired.
 #[derive(Debug)]
 pub(crate) struct NodeSession {
     pub(crate) id: u128,
     state: State,
-    /// All requests with a sequence below this value are answered. `completed[0]` belongs to this sequence.
+    /// All lower sequences have completed.
     lowest: u64,
-    /// For each sequence from `lowest` on: whether its request is answered. Invariant: the first element, if any, is false.
+    /// Whether each sequence from `lowest` on has completed. The first element is always false.
     completed: VecDeque<bool>,
 }
 
 #[derive(Copy, Clone, PartialEq, Eq, Debug)]
 enum State {
     Closed,
-    /// The command that opens the session was proposed and is not answered yet.
+    /// `OpenSession` is in flight.
     Opening,
     Open,
 }
@@ -47,8 +46,7 @@ impl NodeSession {
         })
     }
 
-    /// Handles the outcome of the command that opens the session. After a failure the session stays closed. If the cluster has closed a session with
-    /// the same id before, the node switches to a new id.
+    /// Handles the outcome of `OpenSession`. If the id belongs to an expired session, switches to a new one.
     pub(crate) fn on_opened(&mut self, outcome: &ProposeResult) {
         assert!(self.state == State::Opening, "a session is opened once at a time");
         self.state = if outcome.is_ok() { State::Open } else { State::Closed };
@@ -57,12 +55,10 @@ impl NodeSession {
         }
     }
 
-    /// Allocates the next request id: (session, sequence, acknowledged). All requests up to the sequence `acknowledged` are answered. Returns `None`
-    /// if the session is not open.
+    /// Allocates the next request id as (session, sequence, acknowledged), if the session is open.
     pub(crate) fn next_request(&mut self) -> Option<(u128, u64, u64)> {
         if self.completed.len() >= MAX_SPAN_LEN {
-            // One old unanswered request prevents the acknowledgement of all later replies. Switch to a new session before the cluster reaches its
-            // limit of unacknowledged replies and evicts some.
+            // One stuck request blocks the acknowledgement of all later replies. Switch sessions before the cluster starts evicting them.
             self.replace();
         }
         if self.state != State::Open {
@@ -71,11 +67,11 @@ impl NodeSession {
         let sequence = self.lowest + self.completed.len() as u64;
         let acknowledged = self.lowest - 1;
         self.completed.push_back(false);
-        assert!(sequence > acknowledged, "a request is not acknowledged before it is answered");
+        assert!(sequence > acknowledged, "a request is not acknowledged before it completes");
         Some((self.id, sequence, acknowledged))
     }
 
-    /// Marks a request as answered, with a reply or an error. Later requests can then tell the cluster to delete the stored reply.
+    /// Marks a request as completed, so that later requests can acknowledge its reply.
     pub(crate) fn on_completed(&mut self, session: u128, sequence: u64) {
         if session != self.id {
             return;
@@ -84,8 +80,8 @@ impl NodeSession {
         else {
             return;
         };
-        let flag = self.completed.get_mut(offset).expect("only used sequences are answered");
-        assert!(!*flag, "a request is answered once");
+        let flag = self.completed.get_mut(offset).expect("only allocated sequences complete");
+        assert!(!*flag, "a request completes once");
         *flag = true;
         while self.completed.front() == Some(&true) {
             self.completed.pop_front();

@@ -1,11 +1,8 @@
-//! The tables of answered requests (thesis 6.3). They are part of the replicated state: only committed entries change them, so they are equal on
-//! all nodes.
+//! The replicated cache of replies (thesis 6.3). Only committed entries change it, so it is the same on every node.
 //!
-//! There are two tables. A *session* numbers its requests and tells which replies it has received; the table keeps the replies that it has not
-//! acknowledged. A *key* is for clients without a session. Both tables are bounded, so answers are evicted. A request whose answer may have been
-//! evicted is refused as forgotten and never applied: it may be a copy of a request that was applied before.
+//! A *session* numbers its requests and acknowledges replies, which frees them. A *key* serves clients without a session. Both tables are bounded. A request whose reply may have been evicted fails with `RequestIdExpired` and is never applied, since it could be a retry.
 //!
-//! Each key and session belongs to a principal. A principal that overflows a table loses its own entries; see `fair_share.rs`.
+//! A principal that overflows a table evicts its own entries; see `fair_share`.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -17,7 +14,7 @@ use crate::request::{PrincipalId, RequestId};
 use crate::session::fair_share::{Usage, victim};
 use crate::shared_map::{SharedMap, SharedQueue};
 
-/// The size limits of the tables of sessions and request keys. They must be equal on all nodes, because they decide which answers are evicted.
+/// Size limits of the session and key tables. They decide what is evicted, so they must be the same on all nodes.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct SessionLimits {
     /// The most open sessions. Above this limit, a principal above its fair share loses its least recently used session.
@@ -31,8 +28,7 @@ pub struct SessionLimits {
     pub max_session_replies_len: usize,
     /// The most bytes of replies of one session, overhead included. Above this limit, the replies with the lowest sequences are evicted.
     pub max_session_bytes: usize,
-    /// The maximum total size of the stored replies of all sessions, in bytes. Above this limit, the largest principal loses replies of its largest session. So
-    /// if a client never acknowledges its replies, its own replies are evicted first.
+    /// The most reply bytes across all sessions. Above this limit, the largest session of the largest principal is trimmed, so a client that never acknowledges loses its own replies first.
     pub max_sessions_bytes: usize,
     /// The most request keys that are kept. Above this limit, a principal above its fair share loses its oldest key.
     pub max_keys_len: usize,
@@ -57,17 +53,16 @@ impl Default for SessionLimits {
     }
 }
 
-/// The stored answer to a request. It is either the reply of the state machine, or a marker for a malformed command.
+/// The cached outcome of a request.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum CachedReply {
     /// The encoded reply.
     Reply(Arc<[u8]>),
-    /// The command could not be decoded, or an operator had its entry skipped. The error text is not stored: it may differ between releases, and all
-    /// nodes must store the same answer.
+    /// The command failed to decode or was skipped. The error message may differ between releases, so it is not stored.
     Malformed,
 }
 
-/// The stored answers by which repeated requests are recognized: one table for client sessions, and one for request keys.
+/// The session table and the key table, which together detect retries.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct Sessions {
     pub(crate) limits: SessionLimits,
@@ -137,7 +132,7 @@ impl Sessions {
 
     /// Opens a session. If it is open already, this counts as a use of it. Returns false if a session with this id was closed before: if it
     /// were opened again, copies of its old requests would be applied again.
-    #[must_use = "a client whose session was closed must be told"]
+    #[must_use = "the client must learn that its session has expired"]
     pub fn open(&mut self, id: u128, principal: PrincipalId, uptime_ms: u64) -> bool {
         if self.closed_ids.contains_key(&id) {
             return false;
@@ -179,14 +174,13 @@ impl Sessions {
         self.remember_closed(id, principal);
     }
 
-    /// Looks up a request when its entry is applied, and drops the replies that the client acknowledges. Returns the answer if a copy of the request
-    /// was applied. `Ok(None)`: no copy was applied, so apply it, then [`record`](Sessions::record) the answer.
+    /// Looks up a request as its entry is applied, and frees the replies it acknowledges. Returns the cached reply for a retry. On `Ok(None)`, apply the command and [`record`](Sessions::record) its reply.
     ///
-    /// `uptime_ms` is that of the entry (`Entry::uptime_ms`). `age_ms` tells for how long the client had been sending a request with a key. Both are
-    /// durations, so the clocks of client and cluster need not agree.
+    /// `uptime_ms` is the entry's, and `age_ms` is the time since a keyed request's first attempt. Both are durations, so client and cluster clocks need not agree.
     ///
     /// # Errors
-    /// `RequestIdExpired`, `IdempotencyConflict` or `SessionUnknown`. Such a request must not be applied.
+    ///
+    /// Returns `RequestIdExpired`, `IdempotencyConflict` or `SessionUnknown`. The command must not be applied.
     pub fn look_up(
         &mut self,
         request: &RequestId,
@@ -208,7 +202,7 @@ impl Sessions {
                     session.last_use = self.uses;
                     by_use.insert(session.last_use, *id);
                 }
-                // A client cannot have received the reply to the request that it is still sending. So cap `acknowledged` below `sequence`.
+                // A client cannot acknowledge the request that it is still sending.
                 let floor = (*acknowledged).min(sequence.saturating_sub(1));
                 while session.replies.first_key_value().is_some_and(|(lowest, _)| *lowest <= floor) {
                     self.bytes -= session.evict_lowest();
@@ -231,21 +225,19 @@ impl Sessions {
         }
     }
 
-    /// Whether a request with an unknown key may be a retry whose key was already evicted.
+    /// Whether an unknown key may have been evicted: true if the principal has lost a key logged at or after the earliest possible first attempt, `uptime_ms - age_ms - KEY_DELAY_MS`.
     ///
-    /// First computes the earliest possible time of the client's first attempt: `uptime_ms` - `age_ms` - [`KEY_DELAY_MS`]. Returns true if any
-    /// evicted key of this principal was logged at or after that time.
-    ///
-    /// The computed time is never too late, because the cluster uptime never runs faster than real time.
+    /// The estimate errs on the early side, because cluster uptime never runs faster than real time.
     fn may_have_evicted(&self, principal: PrincipalId, uptime_ms: u64, age_ms: u64) -> bool {
         let first_ms = uptime_ms.saturating_sub(age_ms).saturating_sub(KEY_DELAY_MS);
         first_ms < self.key_shares.get(&principal).map_or(self.keys_since_ms, |share| share.since_ms)
     }
 
-    /// Stores the answer to a request that was applied for the first time.
+    /// Caches the reply to a request that was applied for the first time.
     ///
     /// # Panics
-    /// If the tables hold an answer to this request already: then it was applied twice.
+    ///
+    /// Panics if a reply is already cached, which means that the request was applied twice.
     pub fn record(
         &mut self,
         request: &RequestId,
@@ -276,7 +268,7 @@ impl Sessions {
                 while self.bytes > self.limits.max_sessions_bytes && self.shrink_largest(*id) {}
             }
             RequestId::Key(key) => {
-                // The key is a slice of a whole received frame and would keep that frame in memory, so the table gets a copy.
+                // Copy the key, or it would keep the whole received frame alive.
                 let fresh = self.add_key(principal, uptime_ms, Bytes::copy_from_slice(key), record);
                 assert!(fresh, "a request with a key is applied once, in the order of the log");
                 self.trim_keys(principal, uptime_ms);
@@ -389,7 +381,7 @@ impl Sessions {
         self.key_shares.entry(principal).or_insert_with(|| KeyShare { since_ms, ..KeyShare::default() })
     }
 
-    /// Adds a key with its answer. Returns false if the key exists already, or is older than the last key of its principal.
+    /// Adds a key with its cached reply. Returns false if the key exists already, or is older than the last key of its principal.
     pub(crate) fn add_key(
         &mut self,
         principal: PrincipalId,
@@ -423,7 +415,7 @@ impl Session {
 }
 
 impl ReplyRecord {
-    /// The stored answer for a repeated request, or `IdempotencyConflict` if the request has the same id but a different command.
+    /// Returns the cached reply, unless the retry carries a different command.
     fn replay(&self, command_hash: u64) -> Result<Option<CachedReply>, ProposeError> {
         if self.command_hash == command_hash {
             Ok(Some(self.cached.clone()))
@@ -432,19 +424,19 @@ impl ReplyRecord {
         }
     }
 
-    /// The memory that the answer takes, in bytes. It includes the overhead; otherwise a million empty replies would count as 0 bytes.
+    /// The memory charged for this record. Without the overhead, a million empty replies would be free.
     fn len(&self) -> usize {
         let reply = if let CachedReply::Reply(reply) = &self.cached { reply.len() } else { 0 };
         RECORD_OVERHEAD_BYTES + reply
     }
 
-    /// The memory of the answer together with its key, which is stored in the table and in the order of age.
+    /// Like `len`, plus the key, which is stored twice.
     fn len_with(&self, key: &Bytes) -> usize {
         self.len() + 2 * key.len()
     }
 }
 
-/// The estimated memory that a stored answer needs in addition to its reply bytes: for the table entry, the command hash and the buffer.
+/// The estimated cost of a record beyond its reply: table entry, hash and allocation.
 const RECORD_OVERHEAD_BYTES: usize = 96;
 /// The assumed maximum delay between a client sending a request and the leader appending it, in milliseconds. It allows for slow networks, paused
 /// nodes and the search for a leader. A client that does not set `age_ms` can safely retry a request with a key for this long.

@@ -30,7 +30,7 @@ impl Replica {
     /// Compacts the log, but keeps the entries that peers are likely to need.
     pub(crate) fn compact_log(&mut self) {
         if self.apply.installing.is_some() {
-            // Do not compact the log while a snapshot is being installed. If the installation fails on a full disk, the node still needs its entries.
+            // If the installation fails on a full disk, the node still needs its entries.
             return;
         }
         let keep = self.snapshot_server.pinned();
@@ -45,7 +45,7 @@ impl Replica {
         self.effects.push(Effect::Compact { through, keep });
     }
 
-    /// Takes a snapshot if one is due. It covers all batches that were handed to the applier.
+    /// Takes a snapshot of all dispatched batches, if one is due.
     pub(crate) fn take_snapshot(&mut self) {
         if self.apply.installing.is_none() && self.snapshot_policy.is_due(&self.config, self.tick) {
             self.snapshot_policy.on_started();
@@ -65,8 +65,7 @@ impl Replica {
                 self.send(source, PeerMessage::SnapshotChunkRequest { last, chunk });
             }
             let due = self.fetch_reported_tick + self.config.snapshot_retry_ticks <= self.tick;
-            // The leader can be this node itself, if peers have repaired its log during the snapshot download. A node must not send
-            // `SnapshotFetching` to itself.
+            // This node may itself be the leader, if peers repaired its log during the fetch.
             let is_elsewhere = |leader: &NodeId| *leader != source && *leader != self.raft.node();
             if let Some(leader) = self.raft.leader().filter(is_elsewhere)
                 && due
@@ -101,7 +100,7 @@ impl Replica {
         chunks: u64,
         meta: Option<SnapshotMeta>,
     ) {
-        // Ignore stored snapshot chunks if their transfer has ended: a new transfer may overwrite them on disk.
+        // The transfer may have ended, and a new one may overwrite its chunks.
         let Some(fetch) = self.fetcher.on_stored(name, next, chunks, self.tick) else { return };
         if let Some(meta) = meta {
             fetch.complete = true;
@@ -115,11 +114,10 @@ impl Replica {
         self.effects.push(Effect::DiscardSnapshot);
     }
 
-    /// The Raft core installs the received snapshot; once that is durable, the log continues after the snapshot. This node will not apply the earlier
-    /// entries, so the proposals that wait for them are retried under the same request id.
+    /// Raft is installing a received snapshot. The entries it covers will not be applied here, so their proposals are retried.
     pub(crate) fn on_installing(&mut self, last: EntryId) {
         if self.apply.installing == Some(last.index) {
-            // This snapshot was handled before: the Raft core is retrying an installation that failed on a full disk.
+            // Raft is retrying an installation that failed on a full disk.
             return;
         }
         self.metrics.snapshots_installed += 1;

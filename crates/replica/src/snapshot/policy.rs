@@ -22,13 +22,12 @@ pub(crate) struct SnapshotPolicy {
     pub(crate) wanted: bool,
     /// The size of the newest snapshot.
     snapshot_bytes: u64,
-    /// Bytes of entries that were handed to the applier since the start.
+    /// Entry bytes dispatched to the applier since the start.
     dispatched_bytes: u64,
-    /// The total size of the entries that the applier had received when the newest snapshot was taken. The log's growth is measured from this value.
+    /// `dispatched_bytes` when the newest snapshot was taken.
     taken_bytes: u64,
     entries: u64,
-    /// The recent snapshots, oldest first. For each snapshot: its last entry, and the total bytes of entries that the applier had received when the
-    /// snapshot was taken. Invariant: at most `MAX_HISTORY_LEN` snapshots.
+    /// The last entry and `dispatched_bytes` of each recent snapshot, oldest first.
     history: VecDeque<(EntryId, u64)>,
 }
 
@@ -48,7 +47,6 @@ impl SnapshotPolicy {
         self.wanted || by_bytes || by_entries
     }
 
-    /// A snapshot is being taken, after all batches that were handed to the applier.
     pub(crate) fn on_started(&mut self) {
         assert!(!self.in_progress, "one snapshot is taken at a time");
         self.in_progress = true;
@@ -61,7 +59,7 @@ impl SnapshotPolicy {
     pub(crate) fn on_taken(&mut self, name: SnapshotId) {
         self.in_progress = false;
         if self.history.back().is_some_and(|(newest, _)| newest.index > name.last.index) {
-            // While this node was writing snapshot `name`, it installed a newer snapshot from a peer. So `name` is obsolete.
+            // A newer snapshot from a peer was installed while this one was being written.
             return;
         }
         self.snapshot_bytes = name.bytes;

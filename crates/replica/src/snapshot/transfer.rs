@@ -1,7 +1,6 @@
-//! The transfer of a snapshot between two nodes: the fetching node and the node that supplies the chunks. The fetching node requests a few chunks at
-//! a time. So it controls the speed, receives nothing that it cannot store, and never requests a stored chunk again. The supplier keeps the snapshot,
-//! and the log entries after it, as long as it is asked for chunks. It does not have to be the leader: a snapshot is valid in every term, and a
-//! change of the leader does not interrupt the transfer.
+//! Both ends of a snapshot transfer (ADR 14).
+//!
+//! The fetching node requests a window of chunks at a time, so it sets the pace and never receives more than it can store. The serving node keeps the snapshot, and the log after it, while requests keep arriving. It need not be the leader, so a leader change does not interrupt a transfer.
 
 use std::collections::{BTreeMap, VecDeque};
 
@@ -29,15 +28,13 @@ pub(crate) struct Fetch {
     pub(crate) known: Option<(SnapshotId, u64)>,
     /// The number of the first snapshot chunk that is not stored yet.
     stored: u64,
-    /// All snapshot chunks below this number have arrived. Invariant: `received >= stored`.
+    /// All chunks below this number have arrived. At least `stored`.
     received: u64,
-    /// Snapshot chunks that wait for an earlier chunk to arrive, by chunk number. Invariant: each chunk was requested.
+    /// Requested chunks that arrived ahead of an earlier one.
     out_of_order: BTreeMap<u64, Bytes>,
-    /// The number of the next snapshot chunk to request. A timeout resets it to the first missing chunk, until the missing chunks are requested
-    /// again. Invariant at all other times: all chunks that have arrived are below this number, and at most `snapshot_window_len` chunks are
-    /// requested but not yet stored.
+    /// The next chunk to request, at most `snapshot_window_len` past `stored`. A timeout rewinds it to the first missing chunk.
     requested: u64,
-    /// The tick at which the retry timer was last restarted: when the transfer began, a chunk was stored, or missing chunks were requested again.
+    /// When the retry timer was last restarted.
     progress_tick: u64,
     /// How many times in a row the wait for the next snapshot chunk has timed out.
     retries: u64,
@@ -46,8 +43,7 @@ pub(crate) struct Fetch {
 }
 
 impl SnapshotFetcher {
-    /// The leader offers a snapshot. Returns whether its transfer starts now. A transfer that is under way continues, even if the new snapshot is
-    /// newer: otherwise frequent snapshots would restart it again and again (T26).
+    /// Starts fetching an offered snapshot, and returns whether it did. A transfer in progress is never replaced, or frequent snapshots could restart it forever (known bug T26).
     pub(crate) fn on_offer(&mut self, source: NodeId, last: EntryId, tick: u64) -> bool {
         if self.fetch.is_some() || tick < self.not_before {
             return false;
@@ -148,7 +144,7 @@ impl SnapshotFetcher {
         }
         fetch.progress_tick = tick;
         fetch.retries += 1;
-        // Request again only from the first missing snapshot chunk onward. The earlier chunks have arrived, even if they are not on disk yet.
+        // Earlier chunks have arrived, even if they are not on disk yet.
         fetch.requested = fetch.received;
         if fetch.retries > MAX_RETRIES {
             self.fetch = None;
@@ -195,7 +191,7 @@ impl SnapshotServer {
         }
     }
 
-    /// A peer fetches the snapshot `last`. The snapshot and the log entries after it are kept for a while.
+    /// Pins the snapshot `last`, and the log after it, for a while.
     pub(crate) fn on_fetching(&mut self, peer: NodeId, last: EntryId, tick: u64) {
         self.pins.insert(peer, (last, tick));
     }
@@ -204,7 +200,7 @@ impl SnapshotServer {
     pub(crate) fn on_tick(&mut self, elapsed: u64, config: &ReplicaConfig, tick: u64) {
         let more = config.snapshot_send_bytes_per_tick.saturating_mul(elapsed);
         let more = i64::try_from(more).unwrap_or(i64::MAX);
-        // Cap the credit of the rate limit at the amount for one tick. Credit that was saved up would allow a large burst.
+        // Saved-up credit would allow a large burst.
         let most = i64::try_from(config.snapshot_send_bytes_per_tick).unwrap_or(i64::MAX);
         self.credit_bytes = self.credit_bytes.saturating_add(more).min(most);
         self.pins.retain(|_, (_, at)| *at + config.snapshot_pin_ticks > tick);
@@ -240,7 +236,7 @@ impl SnapshotServer {
 
 /// A node ends a snapshot download after this many retries without progress. It can then fetch a snapshot from another node.
 const MAX_RETRIES: u64 = 3;
-/// The maximum number of queued requests for snapshot chunks from one peer, so that one peer cannot fill the queue that all peers share.
+/// Keeps one peer from filling the shared queue.
 const MAX_REQUESTS_PER_PEER: usize = 32;
 /// The maximum number of snapshot chunks that are read from disk at the same time. Each chunk stays in memory until it is sent.
 const MAX_READS: usize = 4;

@@ -1,5 +1,4 @@
-//! Tracing of proposals on the leader. The leader records which nodes have persisted a proposal's entry, and when the entry is committed. For a
-//! proposal with a trace context, recording continues after the caller is answered, because the slowest node often acknowledges later.
+//! Tracing on the leader: which nodes have persisted a proposal's entry, and when it commits. With a trace context, recording outlives the response, since the slowest node usually acknowledges later.
 
 use quorate_raft::status::Status;
 use quorate_raft::types::{EntryId, NodeId};

@@ -25,28 +25,26 @@ impl Trace {
         Trace { node, started_us: now_us, steps: Vec::new() }
     }
 
-    /// Records in the trace that `kind` happened to the proposal at the time `now_us`.
+    /// Records a step at monotonic time `now_us`.
     pub fn add(&mut self, now_us: u64, kind: StepKind) {
         self.steps.push(Step { node: self.node, at_us: now_us.saturating_sub(self.started_us), kind });
     }
 
-    /// Records in the trace that `kind` happened to the proposal, unless the trace already contains `kind`.
+    /// Records a step, unless the trace already has it.
     pub(crate) fn add_once(&mut self, now_us: u64, kind: StepKind) {
         if !self.steps.iter().any(|step| step.kind == kind) {
             self.add(now_us, kind);
         }
     }
 
-    /// Ends the trace of a proposal: records that the state machine has applied the proposal. Returns all recorded steps.
+    /// Records the final `Applied` step and returns all steps.
     pub fn finish(mut self, now_us: u64) -> Vec<Step> {
         self.add(now_us, StepKind::Applied);
         self.steps
     }
 }
 
-/// The leader's trace of one proposal, for distributed tracing. Only a proposal with a W3C trace context gets such a trace.
-///
-/// The leader continues this trace after it has answered the caller, until all peers have stored the entry or a timeout expires.
+/// The leader's trace of a proposal with a W3C trace context. It continues after the response, until all peers have stored the entry or a timeout expires.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct LeaderTrace {
     /// The W3C trace context (`traceparent`).
@@ -66,7 +64,7 @@ impl LeaderTrace {
     }
 }
 
-/// One step of a proposal, for `quorate propose --explain`.
+/// One step in the trace of a proposal.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Step {
     /// The node that recorded the step.

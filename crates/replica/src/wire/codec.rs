@@ -1,5 +1,4 @@
-//! The messages between nodes as bytes: the kind of the frame, and its body. `wire.rs` has the encoding of numbers, texts and lists;
-//! `docs/wire-format.md` describes every byte. The handshake agrees on the version. Unused bytes at the end of a body are an error.
+//! Converts a message to and from a frame's kind and body.
 
 use bytes::{Bytes, BytesMut};
 use quorate_raft::message::Envelope;
@@ -25,7 +24,8 @@ pub fn encode(message: &PeerMessage) -> (u8, Bytes) {
 /// Decodes a message. Commands, replies and statuses share the memory of `body`.
 ///
 /// # Errors
-/// If the bytes are not a message.
+///
+/// Fails if the kind is unknown, or the body is invalid or has trailing bytes.
 pub fn decode(kind: u8, body: Bytes) -> Result<PeerMessage, DecodeError> {
     let mut from = Reader(body);
     let message = match kind {
@@ -45,9 +45,9 @@ pub fn decode(kind: u8, body: Bytes) -> Result<PeerMessage, DecodeError> {
         11 => PeerMessage::SnapshotFetching { last: from.take()? },
         12 => PeerMessage::StateChecksums { checksums: from.take()? },
         13 => PeerMessage::MemberAddresses { members: from.take()? },
-        _ => return Err(DecodeError::new(format!("message kind {kind} is not known"))),
+        _ => return Err(DecodeError::new(format!("unknown message kind {kind}"))),
     };
-    if from.0.is_empty() { Ok(message) } else { Err(DecodeError::new("bytes left over")) }
+    if from.0.is_empty() { Ok(message) } else { Err(DecodeError::new("trailing bytes")) }
 }
 
 impl PeerMessage {
@@ -81,8 +81,7 @@ impl PeerMessage {
 }
 
 impl ProposeError {
-    /// The number of the error, for messages between nodes and for the state hash. Numbers never change and are never reused, because nodes of
-    /// two versions may form a cluster. Texts may change with every release.
+    /// The error's number on the wire and in the state hash. Numbers never change and are never reused.
     pub(crate) fn number(&self) -> u8 {
         let mut out = Writer(BytesMut::new());
         self.put(&mut out);

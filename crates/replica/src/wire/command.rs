@@ -1,4 +1,4 @@
-//! The envelope of a command as bytes. These bytes are stored in the log and sent to the leader.
+//! The encoding of a command envelope, as forwarded to the leader and stored in the log.
 //!
 //! ```text
 //!  0        1        2
@@ -7,8 +7,8 @@
 //! |  u8    |  u8    |        u8   u16 LE         |     |  u8    |                        |
 //! +--------+--------+----------------------------+- - -+--------+------------------------+
 //! ```
-//! All fields are optional. Their tags rise. A binary skips fields with an unknown tag, so a newer release can add fields that an older release
-//! may ignore. A field that an older release must not ignore needs a new version: then every node of the older release refuses the command. The
+//! All fields are optional. Tags are in ascending order. A binary skips fields with an unknown tag, so a newer release can add fields that an older release
+//! may ignore. A field that an older release must not ignore needs a new version: then every node of the older release rejects the command. The
 //! body is the last part. After decoding, it shares the memory of the received bytes.
 
 use bytes::{BufMut, Bytes, BytesMut};
@@ -25,7 +25,7 @@ impl CommandEnvelope {
         let len = |text: &Option<String>| text.as_ref().map_or(0, String::len);
         let key = if let Some(RequestId::Key(key)) = &self.request_id { Some(key.len()) } else { None };
         if key == Some(0) {
-            return Err(DecodeError::new("an empty request key"));
+            return Err(DecodeError::new("empty request key"));
         }
         let fields = [
             ("request key", key.unwrap_or(0), MAX_KEY_BYTES),
@@ -34,7 +34,7 @@ impl CommandEnvelope {
         ];
         match fields.iter().find(|(_, bytes, max_bytes)| bytes > max_bytes) {
             Some((what, bytes, max_bytes)) => {
-                Err(DecodeError::new(format!("the {what} has {bytes} bytes, the limit is {max_bytes}")))
+                Err(DecodeError::new(format!("the {what} is {bytes} bytes, the limit is {max_bytes}")))
             }
             None => Ok(()),
         }
@@ -89,18 +89,20 @@ impl CommandEnvelope {
     /// If the bytes are not an envelope of this version, or a field is above its limit.
     pub fn decode(bytes: &Bytes) -> Result<CommandEnvelope, DecodeError> {
         let Some((&[version, kind], mut rest)) = bytes.split_first_chunk() else {
-            return Err(DecodeError::new("an envelope of less than two bytes"));
+            return Err(DecodeError::new("envelope of less than two bytes"));
         };
         if version != VERSION {
-            return Err(DecodeError::new(format!("envelope version {version}, this binary knows {VERSION}")));
+            return Err(DecodeError::new(format!(
+                "unsupported envelope version {version}, expected {VERSION}"
+            )));
         }
         let known = KINDS.into_iter().find(|known| *known as u8 == kind);
-        let kind = known.ok_or_else(|| DecodeError::new(format!("command kind {kind} is not known")))?;
+        let kind = known.ok_or_else(|| DecodeError::new(format!("unknown command kind {kind}")))?;
         let mut envelope = CommandEnvelope { kind, ..CommandEnvelope::default() };
         let mut tag_before = TAG_BODY;
         loop {
             let (&tag, after) =
-                rest.split_first().ok_or_else(|| DecodeError::new("an envelope without a body"))?;
+                rest.split_first().ok_or_else(|| DecodeError::new("envelope without a body"))?;
             if tag == TAG_BODY {
                 envelope.body = bytes.slice_ref(after);
                 envelope.check()?;
@@ -114,7 +116,7 @@ impl CommandEnvelope {
             let field =
                 field.and_then(|(len, after)| after.split_at_checked(u16::from_le_bytes(*len).into()));
             let value;
-            (value, rest) = field.ok_or_else(|| DecodeError::new("a cut field"))?;
+            (value, rest) = field.ok_or_else(|| DecodeError::new("truncated field"))?;
             envelope.take_field(tag, value)?;
         }
     }
@@ -123,12 +125,12 @@ impl CommandEnvelope {
     fn take_field(&mut self, tag: u8, value: &[u8]) -> Result<(), DecodeError> {
         let text = || match std::str::from_utf8(value) {
             Ok(text) => Ok(Some(text.to_owned())),
-            Err(_) => Err(DecodeError::new("a text field that is not UTF-8")),
+            Err(_) => Err(DecodeError::new("invalid UTF-8 in a text field")),
         };
         match tag {
             TAG_SESSION => {
                 let (&[low, high, sequence, acknowledged], []) = value.as_chunks() else {
-                    return Err(DecodeError::new("the session field does not have 32 bytes"));
+                    return Err(DecodeError::new("the session field must be 32 bytes"));
                 };
                 let [low, high, sequence, acknowledged] =
                     [low, high, sequence, acknowledged].map(u64::from_le_bytes);
@@ -143,13 +145,12 @@ impl CommandEnvelope {
             TAG_NODE_SESSION => self.node_session = true,
             TAG_AGE => {
                 let value = value.try_into();
-                let value = value.map_err(|_| DecodeError::new("the age field does not have 8 bytes"))?;
+                let value = value.map_err(|_| DecodeError::new("the age field must be 8 bytes"))?;
                 self.age_ms = u64::from_le_bytes(value);
             }
             TAG_PRINCIPAL => {
                 let value = value.try_into();
-                let value =
-                    value.map_err(|_| DecodeError::new("the principal field does not have 8 bytes"))?;
+                let value = value.map_err(|_| DecodeError::new("the principal field must be 8 bytes"))?;
                 self.principal = PrincipalId(u64::from_le_bytes(value));
             }
             _ => {}

@@ -1,5 +1,4 @@
-//! The encoding of the values in messages between nodes. Numbers are u64 in little-endian order. A text, a list and a sequence of bytes begin with
-//! their length, an optional value with 0 or 1, and a variant of an enum with its number (u8).
+//! The fixed-layout encoding. Numbers are little-endian `u64`s. Strings, lists and byte strings have a length prefix; options and enums start with a one-byte tag.
 
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 use quorate_raft::types::{EntryId, Index, NodeId, Term};
@@ -12,7 +11,7 @@ pub(crate) trait Wire: Sized {
     /// Encodes `self` and appends the bytes to the message in `out`.
     fn put(&self, out: &mut Writer);
 
-    /// Reads a value. Bytes are not copied: they share the memory of the message.
+    /// Decodes a value. Byte strings share the memory of the message.
     fn take(from: &mut Reader) -> Result<Self, DecodeError>;
 }
 
@@ -48,7 +47,7 @@ impl Reader {
 
     /// Reads the number of an enum variant (one byte).
     pub(crate) fn variant(&mut self) -> Result<u8, DecodeError> {
-        self.0.try_get_u8().map_err(|_| DecodeError::new("the bytes end too early"))
+        self.0.try_get_u8().map_err(|_| DecodeError::new("truncated message"))
     }
 
     /// Reads all remaining bytes of the message.
@@ -58,7 +57,7 @@ impl Reader {
 }
 
 /// Implements [`Wire`] from one table, so that the encoder and the decoder cannot disagree (ADR 35). Fields are encoded in the order of the
-/// table. The compiler refuses a table that lacks a field or a variant.
+/// table. The compiler rejects a table that lacks a field or a variant.
 macro_rules! wire {
     (enum $type:ident { $($number:literal => $variant:ident $({ $($field:ident),* })? $(($value:ident))?,)* }) => {
         impl Wire for $type {
@@ -112,8 +111,8 @@ impl<T: Number> Wire for T {
     }
 
     fn take(from: &mut Reader) -> Result<T, DecodeError> {
-        let number = from.0.try_get_u64_le().map_err(|_| DecodeError::new("the bytes end too early"))?;
-        T::try_from(number).map_err(|_| DecodeError::new("a number above its limit"))
+        let number = from.0.try_get_u64_le().map_err(|_| DecodeError::new("truncated message"))?;
+        T::try_from(number).map_err(|_| DecodeError::new("number out of range"))
     }
 }
 
@@ -126,7 +125,7 @@ impl Wire for bool {
         match from.variant()? {
             0 => Ok(false),
             1 => Ok(true),
-            _ => Err(DecodeError::new("a truth value other than 0 and 1")),
+            _ => Err(DecodeError::new("invalid boolean")),
         }
     }
 }
@@ -139,7 +138,7 @@ impl Wire for Bytes {
     fn take(from: &mut Reader) -> Result<Bytes, DecodeError> {
         let len: usize = from.take()?;
         if len > from.0.len() {
-            return Err(DecodeError::new("the bytes end too early"));
+            return Err(DecodeError::new("truncated message"));
         }
         Ok(from.0.split_to(len))
     }
@@ -151,8 +150,7 @@ impl Wire for String {
     }
 
     fn take(from: &mut Reader) -> Result<String, DecodeError> {
-        String::from_utf8(from.take::<Bytes>()?.into())
-            .map_err(|_| DecodeError::new("a text that is not UTF-8"))
+        String::from_utf8(from.take::<Bytes>()?.into()).map_err(|_| DecodeError::new("invalid UTF-8"))
     }
 }
 
@@ -162,7 +160,7 @@ impl Wire for NodeId {
     }
 
     fn take(from: &mut Reader) -> Result<NodeId, DecodeError> {
-        NodeId::checked(from.take()?).ok_or_else(|| DecodeError::new("a node id out of its bounds"))
+        NodeId::checked(from.take()?).ok_or_else(|| DecodeError::new("node id out of range"))
     }
 }
 

@@ -1,4 +1,4 @@
-//! The messages between nodes: those of the Raft protocol, forwarded proposals and reads, snapshots, and requests of operators.
+//! The messages that nodes exchange.
 
 use bytes::Bytes;
 use quorate_raft::message::Envelope;
@@ -13,52 +13,52 @@ use crate::input::Ticket;
 /// One message between two nodes.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum PeerMessage {
-    /// A message of the Raft protocol.
+    /// A Raft message.
     Raft(Envelope),
     /// To the leader: append these commands. Each has a request id, so it is harmless to send one twice.
     Forward {
         /// For each proposal: the sender's ticket, the encoded command envelope, and whether the caller wants a trace of the proposal's steps.
         proposals: Vec<(Ticket, Bytes, bool)>,
     },
-    /// From the leader: the answers to forwarded proposals, reads and requests of operators.
+    /// From the leader: responses to forwarded proposals, reads and admin requests.
     ForwardResponses {
-        /// The ticket of each request, and its answer.
+        /// Each request's ticket and response.
         responses: Vec<(Ticket, ForwardResponse)>,
     },
     /// Asks the leader for the read index. Many linearizable reads may share one request.
     ForwardRead {
-        /// Identifies the request at the sender. The answer carries the same ticket.
+        /// Chosen by the sender, and echoed in the response.
         ticket: Ticket,
     },
-    /// Asks a node for its status. The runtime answers, not the replica.
+    /// Asks a node for its status. Handled by the runtime, not the replica.
     StatusRequest {
-        /// Identifies the request at the sender. The answer carries the same ticket.
+        /// Chosen by the sender, and echoed in the response.
         ticket: Ticket,
     },
-    /// The answer to `StatusRequest`.
+    /// The response to `StatusRequest`.
     StatusResponse {
         /// The ticket of the request.
         ticket: Ticket,
-        /// The encoded status.
+        /// The status, as a protobuf message.
         status: Bytes,
     },
     /// Requests a chunk of a snapshot.
     SnapshotChunkRequest {
         /// The last entry of the snapshot.
         last: EntryId,
-        /// The position of the chunk within the snapshot, counted from 0.
+        /// The zero-based chunk number.
         chunk: u64,
     },
     /// One chunk of a snapshot, sent to the peer that requested it with `SnapshotChunkRequest`.
     SnapshotChunk {
         /// The snapshot that the chunk belongs to.
         name: SnapshotId,
-        /// The position of the chunk within the snapshot, counted from 0.
+        /// The zero-based chunk number.
         chunk: u64,
         /// The content of the chunk, with its checksum.
         bytes: Bytes,
     },
-    /// The answer to `SnapshotChunkRequest` if the snapshot does not exist any more.
+    /// The response to `SnapshotChunkRequest` if the snapshot does not exist any more.
     SnapshotGone {
         /// The last entry of the snapshot.
         last: EntryId,
@@ -68,9 +68,9 @@ pub enum PeerMessage {
         /// The last entry of the snapshot.
         last: EntryId,
     },
-    /// To all members: the sender's newest state hashes. The receiver compares them with its own hashes to detect diverged state machines.
+    /// To all members: the sender's newest state checksums.
     StateChecksums {
-        /// The sender's state hashes, each with its log index, sorted by that index.
+        /// Sorted by index.
         checksums: Vec<StateChecksum>,
     },
     /// Tells a newly connected peer the addresses of all members. The runtime processes this message; the replica ignores it.
@@ -78,9 +78,9 @@ pub enum PeerMessage {
         /// The members with their addresses.
         members: Vec<(NodeId, String)>,
     },
-    /// To the leader: a request of an operator. It is sent once and may get lost.
+    /// To the leader: an admin request. It is never retransmitted.
     AdminRequest {
-        /// Identifies the request at the sender. The answer carries the same ticket.
+        /// Chosen by the sender, and echoed in the response.
         ticket: Ticket,
         /// The requested leadership transfer or membership change.
         request: AdminRequest,
@@ -88,8 +88,7 @@ pub enum PeerMessage {
 }
 
 impl PeerMessage {
-    /// Whether this message belongs to the transfer of a snapshot. Such messages use a connection of their own, so that they never delay a
-    /// heartbeat.
+    /// Whether this message uses the bulk lane, so that snapshot transfers never delay a heartbeat.
     pub fn is_bulk(&self) -> bool {
         matches!(
             self,
@@ -100,29 +99,28 @@ impl PeerMessage {
     }
 }
 
-/// The answer of the leader to a request of a peer.
+/// The leader's response to a forwarded request.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum ForwardResponse {
-    /// The answer to a proposal: the outcome from the state machine or the session tables.
+    /// The outcome of a proposal.
     Proposal(ProposalResponse),
-    /// The answer to a read request: the read index.
+    /// The read index.
     ReadIndex {
         /// The index that the read must see.
         index: Index,
-        /// The timestamp that the leader would give to a new entry now, in milliseconds since 1970.
+        /// The timestamp that the leader would give to a new entry now, in milliseconds since the Unix epoch.
         time_ms: u64,
     },
-    /// The answer to an operator's request for a leadership transfer or a membership change.
+    /// The result of an admin request.
     Admin(AdminResult),
-    /// The node does not lead, or has lost the leadership after it had appended the proposal. The outcome is unknown: ask the next leader, with the
-    /// same request id.
+    /// The node is not the leader, or lost leadership after appending the proposal. Retry at the next leader with the same request id.
     NotLeader,
     /// The leader is overloaded, so the request was not accepted.
     Overloaded,
 }
 
 impl ForwardResponse {
-    /// The approximate size of the answer in a message, in bytes.
+    /// The approximate size of the response in a message, in bytes.
     pub(crate) fn bytes_len(&self) -> usize {
         let ForwardResponse::Proposal(ProposalResponse { outcome, trace }) = self else {
             return RESPONSE_BYTES;

@@ -1,5 +1,4 @@
-//! Validates messages from peers before the replica uses them. The replica ignores an invalid message, and the runtime closes the connection to its
-//! sender. Messages of the Raft protocol are validated in `quorate_raft`.
+//! Validates messages from peers (ADR 23). The replica drops an invalid message, and the runtime closes the connection it came on. `quorate_raft` validates Raft's own messages.
 
 use quorate_raft::types::NodeId;
 
@@ -10,12 +9,12 @@ use crate::state_machine::DecodeError;
 use crate::wire::PeerMessage;
 
 impl Replica {
-    /// The reason why no correct peer sends this message, or `None` if the message is valid.
+    /// Returns why no correct peer would send this message, or `None` if it is valid.
     pub(crate) fn validate_message(&self, from: NodeId, message: &PeerMessage) -> Option<&'static str> {
         match message {
             PeerMessage::Raft(envelope) => {
                 let fits = envelope.from == from && envelope.to == self.raft.node();
-                (!fits).then_some("the sender or receiver of a message is not that of its connection")
+                (!fits).then_some("the message's sender or receiver does not match its connection")
             }
             PeerMessage::Forward { proposals } => {
                 let is_valid = |envelope: CommandEnvelope| {
@@ -26,7 +25,7 @@ impl Replica {
                 (!all).then_some("a forwarded command is invalid or not allowed for callers")
             }
             PeerMessage::StateChecksums { checksums } => (!is_well_formed(checksums))
-                .then_some("there are too many state marks, or they are out of order or have wrong indices"),
+                .then_some("state checksums are too many, out of order, or at invalid indices"),
             PeerMessage::ForwardResponses { .. }
             | PeerMessage::ForwardRead { .. }
             | PeerMessage::StatusRequest { .. }
@@ -45,12 +44,12 @@ impl CommandEnvelope {
     /// Checks that a caller may propose this command. Forwarded commands pass the same check.
     pub(crate) fn check_caller(&self) -> Result<(), DecodeError> {
         self.check()?;
-        let refuse = |what: &str| Err(DecodeError::new(what));
+        let invalid = |what: &str| Err(DecodeError::new(what));
         let opens = matches!(self.request_id, Some(RequestId::Session { sequence: 0, .. }));
         match self.kind {
-            CommandKind::RaiseLevel => refuse("only leaders may raise the feature level"),
-            CommandKind::Wake => refuse("only leaders may wake the state machine"),
-            CommandKind::OpenSession if !opens => refuse("a session is opened with its id and sequence 0"),
+            CommandKind::RaiseLevel => invalid("only leaders may raise the feature level"),
+            CommandKind::Wake => invalid("only leaders may wake the state machine"),
+            CommandKind::OpenSession if !opens => invalid("a session is opened with its id and sequence 0"),
             CommandKind::OpenSession | CommandKind::User => Ok(()),
         }
     }

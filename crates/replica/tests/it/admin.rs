@@ -1,4 +1,4 @@
-//! Requests of operators: the leader carries them out, and each is answered exactly once.
+//! Admin requests: the leader executes them, and each gets exactly one response.
 
 use quorate_raft::level::Level;
 use quorate_raft::membership::{AdminRefusal, Change};
@@ -41,20 +41,20 @@ fn leader_of_three() -> SingleNode {
 }
 
 #[test]
-fn a_request_goes_to_the_leader_and_its_answer_comes_back_once() {
+fn a_request_is_forwarded_to_the_leader_and_completes_once() {
     let mut driver = SingleNode::follower(|_| {});
     driver.turn(vec![ask(1, Some(3))]);
     let sent = requests(&mut driver);
     assert_eq!((sent.len(), sent[0].0), (1, PEER));
     let done = Ok(Some(NodeId::new(3)));
     driver.turn(vec![reply(NodeId::new(3), sent[0].1, done.clone())]);
-    assert_eq!(driver.admin_responses, [], "an answer of somebody else is none");
+    assert_eq!(driver.admin_responses, [], "a response from another node is ignored");
     driver.turn(vec![reply(PEER, sent[0].1, done.clone()), reply(PEER, sent[0].1, done.clone())]);
     assert_eq!(driver.admin_responses, [(Ticket(1), done)]);
 }
 
 #[test]
-fn a_node_that_leads_no_more_is_asked_no_further_and_the_next_leader_is() {
+fn a_request_rejected_by_a_former_leader_goes_to_the_next_one() {
     let mut driver = SingleNode::follower(|_| {});
     driver.turn(vec![ask(1, None)]);
     let sent = requests(&mut driver);
@@ -65,10 +65,10 @@ fn a_node_that_leads_no_more_is_asked_no_further_and_the_next_leader_is() {
     assert_eq!(again, [(NodeId::new(3), sent[0].1)]);
 }
 
-/// An unanswered cluster request is not sent again, because the leader might carry it out twice. It times out with an unknown outcome. A request that
+/// An admin request without a response is not sent again, because the leader might carry it out twice. It times out with an unknown outcome. A request that
 /// was never sent fails with `NoLeader`.
 #[test]
-fn a_request_without_an_answer_has_an_unknown_outcome_and_one_that_never_left_has_none() {
+fn a_timeout_has_an_unknown_outcome_only_if_the_request_was_sent() {
     let mut driver = SingleNode::follower(|_| {});
     driver.turn(vec![ask(1, None)]);
     assert_eq!(requests(&mut driver).len(), 1);
@@ -85,7 +85,7 @@ fn a_request_without_an_answer_has_an_unknown_outcome_and_one_that_never_left_ha
 /// A node may know its leader before the connection to the leader is open. If a request could not be sent for that reason, the node sends it later.
 /// After the request has been sent, the node does not repeat it.
 #[test]
-fn a_request_that_never_left_is_sent_again() {
+fn an_unsent_request_is_retried() {
     let mut driver = SingleNode::follower(|_| {});
     driver.turn(vec![ask(1, Some(3))]);
     let sent = requests(&mut driver);
@@ -99,12 +99,12 @@ fn a_request_that_never_left_is_sent_again() {
     driver.turn(vec![reply(PEER, sent[0].1, done.clone())]);
     assert_eq!(driver.admin_responses, [(Ticket(1), done)]);
     driver.turn(vec![Input::AdminUnsent { ticket: sent[0].1 }]);
-    assert_eq!(driver.admin_responses.len(), 1, "what is answered is over");
+    assert_eq!(driver.admin_responses.len(), 1, "a completed request is gone");
 }
 
 /// If the request could never be sent, the caller is told that nothing was changed.
 #[test]
-fn a_request_that_never_left_until_its_time_is_over_was_not_accepted() {
+fn a_request_that_times_out_unsent_was_not_applied() {
     let mut driver = SingleNode::follower(|_| {});
     driver.turn(vec![ask(1, None)]);
     let mut ticks = 0;
@@ -120,7 +120,7 @@ fn a_request_that_never_left_until_its_time_is_over_was_not_accepted() {
 }
 
 #[test]
-fn a_leader_that_hands_over_answers_with_who_leads_then() {
+fn a_transfer_returns_the_new_leader() {
     let mut driver = leader_of_three();
     driver.turn(vec![ask(1, Some(2))]);
     let is_word = |(_, message): &&(NodeId, PeerMessage)| matches!(message, PeerMessage::Raft(envelope) if matches!(envelope.message, Message::TimeoutNow { .. }));
@@ -137,7 +137,7 @@ fn a_leader_that_hands_over_answers_with_who_leads_then() {
 }
 
 #[test]
-fn what_the_leader_refuses_is_told_with_the_reason() {
+fn a_refusal_carries_the_leaders_reason() {
     let mut driver = leader_of_three();
     driver.turn(vec![ask(1, Some(1)), ask(2, Some(9)), ask(3, Some(3)), ask(4, Some(2))]);
     let refused = |refusal| Err(ClusterError::Refused(refusal));
@@ -155,10 +155,10 @@ fn what_the_leader_refuses_is_told_with_the_reason() {
     assert_eq!(driver.admin_responses.last(), Some(&(Ticket(3), given_up)));
 }
 
-/// A peer forwards a request for a leadership transfer, and gets the answer. A follower answers that it is not the leader. A leader answers with the
+/// A peer forwards a request for a leadership transfer, and gets the response. A follower responds that it is not the leader. A leader responds with the
 /// result of the request.
 #[test]
-fn a_peers_request_is_answered_to_the_peer() {
+fn the_leader_responds_to_a_forwarded_request() {
     let from = NodeId::new(3);
     for (mut driver, error) in [
         (SingleNode::follower(|_| {}), ClusterError::NoLeader { leader: Some(PEER) }),
@@ -174,15 +174,15 @@ fn a_peers_request_is_answered_to_the_peer() {
 }
 
 #[test]
-fn no_more_requests_wait_than_their_bound() {
+fn pending_admin_requests_are_bounded() {
     let mut driver = SingleNode::new(3, |_| {});
     driver.turn((1..=65).map(|ticket| ask(ticket, None)).collect());
     assert_eq!(driver.admin_responses, [(Ticket(65), Err(ClusterError::Overloaded))]);
 }
 
-/// A change of the members at the leader: it waits until the leader can start it, and is answered when it is committed.
+/// A change of the members at the leader: it waits until the leader can start it, and completes when it is committed.
 #[test]
-fn a_change_of_the_members_is_answered_when_it_is_committed() {
+fn a_membership_change_completes_when_it_commits() {
     let mut driver = SingleNode::leader(|_| {});
     let change = Change::Add { node: None, address: "n2:1".into(), voter: false, replaces: None };
     driver.turn(vec![Input::Admin { ticket: Ticket(1), request: AdminRequest::Change(change) }]);
@@ -196,7 +196,7 @@ fn a_change_of_the_members_is_answered_when_it_is_committed() {
 
 /// A membership change waits while an earlier change is in progress. If it is still waiting at its timeout, it is refused.
 #[test]
-fn a_change_of_the_members_waits_its_turn() {
+fn a_membership_change_waits_for_the_previous_one() {
     let mut driver = leader_of_three();
     for ticket in 1..=2 {
         let change =
@@ -227,7 +227,7 @@ fn a_change_of_the_members_waits_its_turn() {
 
 /// If a leader steps down during a membership change, it does not know whether the change succeeds.
 #[test]
-fn a_change_of_the_members_whose_leader_is_lost_has_an_unknown_outcome() {
+fn a_membership_change_has_an_unknown_outcome_if_leadership_is_lost() {
     let mut driver = leader_of_three();
     let change = Change::Add { node: None, address: "n4:1".into(), voter: false, replaces: None };
     driver.turn(vec![Input::Admin { ticket: Ticket(1), request: AdminRequest::Change(change) }]);
@@ -238,7 +238,7 @@ fn a_change_of_the_members_whose_leader_is_lost_has_an_unknown_outcome() {
 
 /// A node that does not understand the feature level would stop as soon as it has caught up. The leader refuses it before it becomes a member.
 #[test]
-fn a_node_that_understands_too_little_is_refused_by_the_leader() {
+fn the_leader_rejects_a_joining_node_with_a_low_feature_level() {
     let mut driver = SingleNode::leader(|_| {});
     let join = |ticket, max_level| {
         let change = Change::Add { node: None, address: "n2:1".into(), voter: false, replaces: None };

@@ -1,4 +1,4 @@
-//! Reads at one replica: what they wait for, their answers, and their limits.
+//! Reads at one replica: what they wait for, their responses, and their limits.
 
 use quorate_raft::types::Index;
 use quorate_raft::types::NodeId;
@@ -10,14 +10,14 @@ use quorate_replica::wire::{ForwardResponse, PeerMessage};
 use crate::support::single_node::{PEER, SingleNode, heartbeat, propose, raft, respond};
 
 #[test]
-fn a_read_waits_until_the_applier_was_handed_its_index() {
+fn a_read_waits_until_its_index_is_dispatched_to_the_applier() {
     let mut driver = SingleNode::leader(|config| {
         config.max_apply_batch_len = 1;
         config.max_apply_inflight = 1;
     });
     driver.turn(vec![propose(1, None, 1, false), propose(2, None, 1, false)]);
     driver.turn(vec![Input::Read { ticket: Ticket(9) }]);
-    assert_eq!(driver.reads, [], "only the first of both was handed over");
+    assert_eq!(driver.reads, [], "only the first batch was dispatched");
     driver.apply();
     let through = driver.replica.status().apply_through;
     assert_eq!(driver.reads, [(Ticket(9), Ok(through))]);
@@ -36,9 +36,9 @@ fn the_time_of_a_read_passes_while_the_log_is_idle() {
     assert_eq!(driver.batches.len(), 0, "nothing was appended");
 }
 
-/// A follower ignores a read index that answers an outdated read request, or that comes from a node that it did not ask. Known bug R40.
+/// A follower ignores a read index for an outdated read request, or that comes from a node that it did not ask. Known bug R40.
 #[test]
-fn only_the_answer_to_an_open_question_serves_a_read() {
+fn only_the_response_to_a_pending_request_serves_a_read() {
     let mut driver = SingleNode::follower(|_| {});
     let question = |driver: &mut SingleNode| {
         let found = driver.sent.drain(..).find_map(|(to, message)| match message {
@@ -90,7 +90,7 @@ fn a_read_that_an_old_leader_refused_goes_to_the_next_one_at_once() {
 }
 
 #[test]
-fn reads_are_bounded_and_end_by_time() {
+fn reads_are_bounded_and_time_out() {
     let mut driver = SingleNode::new(3, |config| config.max_reads_len = 2);
     driver.turn((1..=3).map(|n| Input::Read { ticket: Ticket(n) }).collect());
     assert_eq!(driver.reads, [(Ticket(3), Err(ReadError::Overloaded))]);
@@ -102,7 +102,7 @@ fn reads_are_bounded_and_end_by_time() {
     assert_eq!(driver.reads, [(Ticket(1), nobody.clone()), (Ticket(2), nobody)]);
     let mut driver = SingleNode::follower(|config| config.forward_retry_ticks = 10_000);
     driver.turn(vec![Input::Read { ticket: Ticket(1) }]);
-    // The leader sends heartbeats, but does not answer the read request.
+    // The leader sends heartbeats, but does not respond to the read request.
     for round in 2..=11 {
         driver.turn(vec![Input::Tick { elapsed: 100 }, raft(PEER, 1, heartbeat(0, round))]);
     }

@@ -112,11 +112,11 @@ impl Script {
         };
         let waiting = vec![Waiter { index, ticket: Ticket(7), forwarded: false, trace: None }];
         let mut applied = self.applier.apply(ApplyBatch { entries: vec![entry], waiters: waiting });
-        assert_eq!(applied.responses.len(), 1, "each that waits is answered once");
+        assert_eq!(applied.responses.len(), 1, "each waiter gets one response");
         applied.responses.remove(0).outcome
     }
 
-    /// Runs `script`, whose steps are (time, command, expected answer). At the end, the applied amounts must add up to `sum`.
+    /// Runs `script`, whose steps are (time, command, expected response). At the end, the applied amounts must add up to `sum`.
     fn check(limits: SessionLimits, sum: u64, script: &[(u64, CallKind, ProposeResult)]) -> Script {
         let mut run = Script::new(limits);
         for (step, (at_ms, ask, expected)) in script.iter().enumerate() {
@@ -139,9 +139,9 @@ fn opened() -> ProposeResult {
     Ok(Bytes::new())
 }
 
-/// If the log contains the same request twice, the request is applied once, and both copies get the first answer (known bugs R67 and R69).
+/// If the log contains the same request twice, the request is applied once, and both copies get the first response (known bugs R67 and R69).
 #[test]
-fn a_repeated_request_gets_the_first_answer_and_changes_nothing() {
+fn a_retry_gets_the_cached_reply_and_changes_nothing() {
     Script::check(
         SessionLimits::default(),
         17,
@@ -173,7 +173,7 @@ fn requests_of_a_session_may_come_in_any_order() {
 }
 
 #[test]
-fn what_is_acknowledged_is_forgotten_and_never_applied_again() {
+fn acknowledged_requests_expire_and_are_never_reapplied() {
     assert_eq!(ProposeError::RequestIdExpired.applied(), WasApplied::Unknown);
     Script::check(
         SessionLimits::default(),
@@ -183,7 +183,7 @@ fn what_is_acknowledged_is_forgotten_and_never_applied_again() {
             (0, Add(1, 1, 0, 1), ok(1)),
             (0, Add(1, 2, 1, 1), ok(2)),
             (0, Add(1, 1, 0, 1), Err(ProposeError::RequestIdExpired)),
-            // The acknowledged sequence never falls, and a request cannot acknowledge its own sequence or a later one.
+            // The acknowledged sequence never decreases, and a request cannot acknowledge its own sequence or a later one.
             (0, Add(1, 2, 99, 1), ok(2)),
             (0, Add(1, 3, 99, 1), ok(3)),
             (0, Add(1, 3, 0, 1), ok(3)),
@@ -224,7 +224,7 @@ fn a_session_that_is_not_open_is_refused() {
 }
 
 #[test]
-fn a_command_that_does_not_decode_is_refused_alike_each_time() {
+fn an_undecodable_command_is_rejected_the_same_way_on_retry() {
     let malformed = Err(ProposeError::Malformed("expected eight bytes, found 3 bytes".into()));
     Script::check(
         SessionLimits::default(),
@@ -234,13 +234,13 @@ fn a_command_that_does_not_decode_is_refused_alike_each_time() {
             (0, Bad(1, 1), malformed.clone()),
             (0, Bad(1, 1), malformed),
             (0, Add(1, 1, 0, 5), Err(ProposeError::IdempotencyConflict)),
-            (0, Add(1, 0, 0, 5), Err(ProposeError::Malformed("sequences of a session start at 1".into()))),
+            (0, Add(1, 0, 0, 5), Err(ProposeError::Malformed("session sequence numbers start at 1".into()))),
         ],
     );
 }
 
 #[test]
-fn the_least_recently_used_session_goes_when_there_are_too_many() {
+fn the_least_recently_used_session_is_evicted() {
     let limits = SessionLimits { max_sessions_len: 2, ..SessionLimits::default() };
     Script::check(
         limits,
@@ -262,7 +262,7 @@ fn the_least_recently_used_session_goes_when_there_are_too_many() {
 
 /// A client opens its session again after the cluster has closed it, and repeats its requests. They must not be applied again.
 #[test]
-fn a_session_that_was_forgotten_is_not_opened_again() {
+fn an_evicted_session_cannot_be_reopened() {
     let limits =
         SessionLimits { max_sessions_len: 1, max_closed_sessions_len: 2, ..SessionLimits::default() };
     let forgotten = || Err(ProposeError::RequestIdExpired);
@@ -290,7 +290,7 @@ fn a_session_that_was_forgotten_is_not_opened_again() {
 }
 
 #[test]
-fn the_lowest_reply_goes_when_a_session_keeps_too_many() {
+fn a_full_session_evicts_its_lowest_sequence() {
     let limits = SessionLimits { max_session_replies_len: 2, ..SessionLimits::default() };
     Script::check(
         limits,
@@ -339,7 +339,7 @@ fn replies_are_bounded_in_bytes_in_each_session_and_in_all() {
     );
 }
 
-/// If a client retries a request after its stored answer was evicted, the request is not applied again. Known bug Q02.
+/// If a client retries a request after its stored response was evicted, the request is not applied again. Known bug Q02.
 #[test]
 fn a_request_with_a_key_that_may_have_been_evicted_is_refused_and_not_applied() {
     let one = 106;
@@ -375,7 +375,7 @@ fn a_request_with_a_key_that_may_have_been_evicted_is_refused_and_not_applied() 
 
 /// The age of request keys is measured by the monotonic cluster uptime. Wall-clock timestamps may jump by years or stand still. Known bug Q06.
 #[test]
-fn jumps_of_the_wall_clock_neither_forget_keys_nor_keep_them_for_ever() {
+fn wall_clock_jumps_do_not_affect_key_eviction() {
     let year_ms = 365 * 24 * 60 * 60 * 1_000;
     let limits = SessionLimits { max_keys_len: 2, ..SessionLimits::default() };
     let mut run = Script::new(limits);
@@ -387,7 +387,7 @@ fn jumps_of_the_wall_clock_neither_forget_keys_nor_keep_them_for_ever() {
     assert_eq!(run.applier.state().sum, 5);
 }
 
-/// A snapshot includes the session tables, so a repeated request gets its original answer after a restore.
+/// A snapshot includes the session tables, so a repeated request gets its original response after a restore.
 #[test]
 fn the_tables_are_part_of_the_snapshot() {
     let limits = SessionLimits { max_sessions_len: 3, max_keys_len: 2, ..SessionLimits::default() };
@@ -448,7 +448,7 @@ fn the_tables_are_part_of_the_snapshot() {
 
 const HOUR_MS: u64 = 3_600_000;
 
-/// Regression test: one principal overflowed the table of keys, and the first attempts of all others were refused as forgotten.
+/// Regression test: one principal overflowed the table of keys, and the first attempts of all others were rejected as expired.
 #[test]
 fn a_principal_that_floods_the_table_of_keys_harms_only_itself() {
     for limits in [

@@ -81,7 +81,7 @@ fn a_snapshot_is_due_in_proportion_to_the_last_one_and_one_at_a_time() {
 
 /// The log between the last two snapshots is kept for peers that are a little behind. If a peer fetches a snapshot, all entries after it are kept.
 #[test]
-fn the_log_is_cut_behind_the_slowest_peer_but_not_further_back_than_one_snapshot() {
+fn compaction_keeps_entries_for_the_slowest_peer_back_to_the_previous_snapshot() {
     let mut driver = SingleNode::leader_of(3, often);
     let cut = |driver: &mut SingleNode| -> u64 {
         let through = driver.snapshots.iter().filter_map(|effect| match effect {
@@ -170,7 +170,7 @@ fn kept(driver: &mut SingleNode) -> Vec<u64> {
 /// Neither the offer of a newer snapshot nor a leader change interrupts a snapshot transfer. Only lost chunks are requested again, and at most
 /// `snapshot_window_len` chunks are in memory. After the installation, the node continues from the snapshot's last index. Known bugs T26, R51, R52.
 #[test]
-fn a_fetch_goes_on_to_its_end_and_takes_the_place_of_the_log() {
+fn a_fetch_runs_to_completion_and_replaces_the_log() {
     let mut driver = SingleNode::follower(often);
     driver.apply();
     let last = EntryId::new(1, 50);
@@ -204,7 +204,7 @@ fn a_fetch_goes_on_to_its_end_and_takes_the_place_of_the_log() {
             .any(|(to, message)| *to == OTHER && matches!(message, PeerMessage::SnapshotFetching { .. }))
     };
     driver.tick(10);
-    assert!(tells_leader(&driver), "so that it keeps the log behind it");
+    assert!(tells_leader(&driver), "so that it keeps the log after it");
     wanted(&mut driver);
     driver.turn(vec![chunk(PEER, last, 4), chunk(PEER, last, 5), stored(last, 6, 6)]);
     let effects = asked(&mut driver);
@@ -227,10 +227,10 @@ fn a_fetch_goes_on_to_its_end_and_takes_the_place_of_the_log() {
     assert_eq!(wanted(&mut driver), [(3, 0)], "only then another one");
 }
 
-/// A follower aborts a snapshot transfer if the sending node does not answer, or answers that the snapshot no longer exists. The follower can then
+/// A follower aborts a snapshot transfer if the sending node does not respond, or responds that the snapshot no longer exists. The follower can then
 /// start a new transfer.
 #[test]
-fn a_source_that_is_silent_or_has_nothing_is_given_up() {
+fn a_fetch_is_abandoned_if_the_source_is_silent_or_lacks_the_snapshot() {
     let mut driver = SingleNode::follower(often);
     let last = EntryId::new(1, 50);
     let offer = |last| raft(PEER, 1, Message::SnapshotOffer { last });

@@ -94,7 +94,7 @@ fn a_node_names_the_problem_of_an_unusable_certificate_at_startup() {
         (ca.issue(NODE, &[ClientAuth]), "lacks the extended key usage serverAuth"),
         (fixture("p521-ca"), "signed with an unsupported algorithm"),
         (fixture("p521-key"), "tls.key has an unsupported algorithm"),
-        (wrong_key, "tls.key does not belong to tls.crt"),
+        (wrong_key, "tls.key does not match tls.crt"),
     ];
     assert_eq!(mismatches(Tls::open, &cases), [""; 0]);
 }
@@ -158,7 +158,7 @@ fn the_expiry_is_that_of_the_certificate_and_of_the_ca_that_signed_it() {
 }
 
 #[tokio::test]
-async fn a_node_calls_the_api_of_other_nodes_at_any_address_but_of_nobody_else() {
+async fn the_api_client_accepts_nodes_at_any_address_and_nobody_else() {
     let ca = ForeignCa::new();
     let config = Tls::open(&ca.issue(NODE, BOTH)).expect("a usable certificate").api_client().config();
     let connector = TlsConnector::from(Arc::new(config));

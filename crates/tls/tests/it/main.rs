@@ -85,8 +85,8 @@ async fn a_node_refuses_wrong_certificates() {
         (caller(&ours, two.clone(), valid_for(DAY)), "accepted node 2"),
         (caller(&ours, two.clone(), now - 2 * DAY..=now - DAY), "has expired"),
         (caller(&ours, two.clone(), now + DAY..=now + 2 * DAY), "not valid yet"),
-        (caller(&other, two.clone(), valid_for(DAY)), "has not signed"),
-        (ClientTls::open(&without).expect("only the authority"), "shows no certificate"),
+        (caller(&other, two.clone(), valid_for(DAY)), "is not signed by the CA"),
+        (ClientTls::open(&without).expect("only the authority"), "presented no certificate"),
         // On the peer port, the TLS layer also accepts a certificate that was issued to an API client and not to a node. The transport refuses that
         // certificate later, because it has no node id.
         (caller(&ours, Holder::Client("alice".into()), valid_for(DAY)), "accepted client alice"),
@@ -124,12 +124,14 @@ async fn a_node_does_not_start_with_a_certificate_that_others_refuse() {
         Err(error) => error.to_string(),
     };
     assert!(error(Holder::Node(1), now - 2 * DAY..=now - DAY).contains("has expired"));
-    assert!(error(Holder::Node(2), valid_for(DAY)).contains("is for node 2, and this is node 1"));
+    assert!(error(Holder::Node(2), valid_for(DAY)).contains("is for node 2, but this is node 1"));
     let directory = ours.directory(&Holder::Node(1), valid_for(DAY));
     std::fs::write(directory.join("tls.key"), "no key").expect("it is replaced");
-    assert!(Tls::open(&directory).expect_err("no key").to_string().contains("tls.key is not a private key"));
+    assert!(
+        Tls::open(&directory).expect_err("no key").to_string().contains("tls.key is not a PEM private key")
+    );
     std::fs::write(directory.join("ca.crt"), vec![b'x'; 2 << 20]).expect("it is replaced");
-    assert!(Tls::open(&directory).expect_err("too large").to_string().contains("more than"));
+    assert!(Tls::open(&directory).expect_err("too large").to_string().contains("larger than"));
 }
 
 /// New certificates are used for new connections. An open connection ends if its certificate would be refused now.
@@ -157,7 +159,7 @@ async fn certificates_are_replaced_while_connections_are_open() {
     new.authority.issue(&Holder::Node(1), &[], valid_for(DAY), &directory).expect("a certificate");
     assert_eq!(nodes[0].reload(), Ok(true), "a new authority");
     let reason = tokio::time::timeout(Duration::from_secs(60), refused).await;
-    assert!(reason.expect("the connection is closed").to_string().contains("has not signed"));
+    assert!(reason.expect("the connection is closed").to_string().contains("is not signed by the CA"));
     new.authority.issue(&Holder::Node(3), &[], valid_for(DAY), &directory).expect("a certificate");
     assert!(nodes[0].reload().expect_err("another node").to_string().contains("node/3"));
 }

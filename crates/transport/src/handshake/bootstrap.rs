@@ -1,5 +1,4 @@
-//! Carries the bootstrap protocol in handshakes. While a node has no cluster, its links send a probe in place of a cluster id, and the called node
-//! replies and closes the connection.
+//! The bootstrap protocol runs over handshakes. Until a node has a cluster, its links send a probe instead of a cluster id; the accepting node replies and closes the connection.
 
 use std::sync::{Mutex, PoisonError};
 

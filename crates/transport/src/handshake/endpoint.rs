@@ -1,5 +1,4 @@
-//! The identity that a node shows on a connection, and its checks of the node on the other side. All links and the
-//! listener of one node share it.
+//! A node's identity in handshakes, and its checks of peers. Shared by all of its links and its listener.
 
 use std::fmt;
 use std::sync::Arc;
@@ -14,26 +13,25 @@ use crate::handshake::bootstrap::SharedBootstrap;
 /// The identity of a node.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Identity {
-    /// The cluster of the node. A connection from another cluster is refused.
+    /// Connections from other clusters are rejected.
     pub cluster: ClusterId,
     /// The Raft group of the node within the cluster.
     pub group: GroupId,
     /// The node's id.
     pub node: NodeId,
-    /// The random id of the node's data directory, as shown to the other side of the connection. A node that has lost its disk comes back with a
-    /// different incarnation.
+    /// The random id of the node's data directory, as presented to this peer. It changes when the disk is replaced.
     pub incarnation: u128,
 }
 
-/// The values in a handshake by which a peer detects that the sender's data directory was replaced or is an older copy.
+/// What a node reveals about its data directory, so that peers can detect a replacement or a rollback.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct StorageIdentity {
     /// The random id of the node's data directory. A new directory has a different incarnation.
     pub incarnation: u128,
-    /// Identifies the current run of the node. A peer that has seen a later run knows that the node uses an older copy of its data directory.
+    /// The node's current start. A peer that has seen a later one knows that the directory was rolled back.
     pub start: StartId,
     /// Whether the node neither votes nor counts, because it has lost data.
-    pub behind: bool,
+    pub rolled_back: bool,
 }
 
 /// Which of the two nodes opened a connection.
@@ -45,14 +43,14 @@ pub enum Direction {
     Inbound,
 }
 
-/// Why a node is refused after its handshake message. The text goes to the log of this node and is never sent.
+/// Why this node does not accept a peer. The message is logged locally and never sent.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum PeerError {
     /// This node does not know the other one as a member.
     #[error("the node is not a member")]
     UnknownNode,
     /// The peer's incarnation (the id of its data directory) differs from the recorded one, and this node has not found it at the peer's address.
-    #[error("its incarnation was {known:032x} before")]
+    #[error("its recorded incarnation is {known:032x}")]
     OtherIncarnation {
         /// The incarnation that this node has recorded for the peer.
         known: u128,
@@ -60,8 +58,7 @@ pub enum PeerError {
     /// The peer runs on a data directory that a later incarnation has replaced.
     #[error("its data directory was replaced by a later one")]
     RetiredIncarnation,
-    /// This node has seen a more recent start of the peer. So the peer runs on an older copy of its data directory, or a second process has started on a
-    /// copy of that directory.
+    /// This node has seen a newer start of the peer: its data directory was rolled back, or a second process runs on a copy.
     #[error("a newer start of the node is known: number {}", known.number)]
     StaleStart {
         /// The id of the peer's most recent start that this node has seen.
@@ -73,15 +70,14 @@ pub enum PeerError {
 }
 
 impl PeerError {
-    /// The refusal that the node `local` sends to `peer`. It holds nothing that would help another process to pretend
-    /// to be `peer`.
+    /// The rejection to send to `peer`. It reveals nothing that would help to impersonate `peer`.
     fn rejection(&self, local: NodeId, peer: NodeId) -> HandshakeRejection {
         match self {
             PeerError::StaleStart { known } => HandshakeRejection {
                 code: RejectionCode::StaleStart,
                 text: format!(
-                    "{local} knows a newer start of {peer}: {peer} runs on an older copy of its data directory, or beside another \
-                     process on a copy"
+                    "{local} has seen a newer start of {peer}: {peer} runs on an older copy of its data directory, or another \
+                     process runs on a copy"
                 ),
                 known_start: Some(*known),
             },
@@ -96,8 +92,8 @@ impl PeerError {
                 code: RejectionCode::OtherIncarnation,
                 known_start: None,
                 text: format!(
-                    "{local} knows {peer} with another data directory, and accepts a new one only after it has reached it at the address of \
-                     {peer}. If this lasts, check that address, and that only one process runs as {peer}"
+                    "{local} knows {peer} with another data directory, and accepts a new one only after connecting to the address of \
+                     {peer}. If this persists, check that address, and that only one process runs as {peer}"
                 ),
             },
             PeerError::RetiredIncarnation => HandshakeRejection {
@@ -111,7 +107,7 @@ impl PeerError {
             PeerError::CheckFailed(_) => HandshakeRejection {
                 code: RejectionCode::CheckFailed,
                 known_start: None,
-                text: format!("{local} cannot tell now whether {peer} is a known member: its log says why"),
+                text: format!("{local} could not check whether {peer} is a known member: see its log"),
             },
         }
     }
@@ -135,7 +131,7 @@ pub struct Endpoint {
     /// more recent start.
     pub start: Arc<dyn Fn() -> StartId + Send + Sync>,
     /// Returns whether this node neither votes nor counts, because it has lost data.
-    pub is_behind: Arc<dyn Fn() -> bool + Send + Sync>,
+    pub is_rolled_back: Arc<dyn Fn() -> bool + Send + Sync>,
     /// Decides whether this node accepts a peer, given the incarnation and the `StartId` from the peer's handshake. Called in each incoming and
     /// outgoing handshake, after the cluster, group and node ids were checked. The function may block on file I/O, so it runs on a blocking thread.
     pub check_peer: Arc<dyn Fn(NodeId, StorageIdentity, Direction) -> Result<(), PeerError> + Send + Sync>,
@@ -153,7 +149,7 @@ impl fmt::Debug for Endpoint {
 }
 
 impl Endpoint {
-    /// The identity that this node shows to a peer.
+    /// The identity that this node presents to `peer`.
     pub(crate) fn identity_for(&self, peer: NodeId) -> Identity {
         let cluster = self.bootstrap.cluster().unwrap_or(ClusterId::NIL);
         Identity { cluster, incarnation: (self.incarnation_for)(peer), ..self.identity }
@@ -170,7 +166,7 @@ pub(crate) fn check_certificate(
             Err(HandshakeRejection {
                 code: RejectionCode::WrongCertificate,
                 text: format!(
-                    "the certificate is for {holder}, not for node {0}: give node {0} the directory that `quorate cert node {0}` makes",
+                    "the certificate is for {holder}, not for node {0}: give node {0} the directory created by `quorate cert node {0}`",
                     peer.get()
                 ),
                 known_start: None,
@@ -191,7 +187,7 @@ pub(crate) async fn certificate_invalidated(
     }
 }
 
-/// Runs [`Endpoint::check_peer`] with `spawn_blocking`. If the check fails, returns the refusal for the peer, and an error message for this node to log.
+/// Runs [`Endpoint::check_peer`] on a blocking thread. On failure, returns the rejection for the peer and details for the local log.
 pub(crate) async fn check_peer(
     endpoint: &Endpoint,
     peer: NodeId,

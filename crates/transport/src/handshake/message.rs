@@ -1,5 +1,5 @@
-//! The handshake: the first message of the caller names both nodes, the cluster and the supported versions; the
-//! called node accepts or refuses. docs/wire-format.md describes the bytes.
+//! The handshake: the connecting node names both nodes, the cluster and the versions it supports; the
+//! accepting node accepts or rejects it. docs/wire-format.md describes the bytes.
 //!
 //! ```text
 //!  0       8      9       10       12        16
@@ -20,24 +20,24 @@ use crate::error::{HandshakeError, HandshakeRejection, LinkError, RejectionCode}
 use crate::frame::MIN_WIRE_VERSION;
 use crate::handshake::endpoint::{Identity, StorageIdentity};
 
-/// The first message of a handshake. The node that opens the connection (the caller) sends its own identity and the id of the node that it wants to reach.
+/// The handshake request, sent by the connecting node.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Hello {
-    /// The oldest version of the wire format that the caller speaks.
+    /// The oldest wire version the sender supports.
     pub min_version: u16,
-    /// The newest version of the wire format that the connecting node supports.
+    /// The newest wire version the sender supports.
     pub max_version: u16,
-    /// The identity of the caller.
+    /// The sender's identity.
     pub from: Identity,
-    /// Identifies the current run of the calling node, so that the called node can detect an older copy of the caller's data directory.
+    /// The sender's current start, for detecting a rollback of its data directory.
     pub start: StartId,
-    /// The node that the caller wants to reach.
+    /// The node the sender expects to reach.
     pub to: NodeId,
-    /// Whether the connection is for latency-sensitive messages or for bulk transfers. If the handshake omits this field, the default is `Lane::Messages`.
+    /// What the connection will carry.
     pub lane: Lane,
     /// Whether the caller neither votes nor counts, because it has lost data.
-    pub behind: bool,
-    /// Set if the caller belongs to no cluster yet. Then the answer is [`HandshakeResponse::Probed`] or a refusal.
+    pub rolled_back: bool,
+    /// Set if the sender has no cluster yet. The response is then [`HandshakeResponse::Probed`] or a rejection.
     pub probe: Option<Probe>,
 }
 
@@ -51,7 +51,7 @@ pub enum Lane {
     Bulk,
 }
 
-/// The called node accepts. The caller may send frames.
+/// Accepts a handshake. The connecting node may now send frames.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct HandshakeAck {
     /// The version for this connection: the newest one that both sides speak.
@@ -62,14 +62,14 @@ pub struct HandshakeAck {
     pub storage: StorageIdentity,
 }
 
-/// The answer of the called node.
+/// The response to a [`Hello`].
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum HandshakeResponse {
     /// The handshake is accepted. The connecting node can now send frames.
     Accepted(HandshakeAck),
-    /// The called node refuses the handshake and closes the connection.
+    /// The handshake is rejected, and the connection closed.
     Rejected(HandshakeRejection),
-    /// The called node answers a bootstrap probe and closes the connection.
+    /// The reply to a bootstrap probe. The connection is closed.
     Probed(ProbeReply),
 }
 
@@ -88,8 +88,8 @@ impl Hello {
         if self.lane == Lane::Bulk {
             put_optional(&mut body, TAG_LANE, &[LANE_BULK]);
         }
-        if self.behind {
-            put_optional(&mut body, TAG_BEHIND, &[]);
+        if self.rolled_back {
+            put_optional(&mut body, TAG_ROLLED_BACK, &[]);
         }
         if let Some(Probe { token, members, round, confirm }) = self.probe {
             let fields = [
@@ -110,9 +110,7 @@ impl Hello {
     pub fn decode(bytes: &[u8]) -> Result<Hello, HandshakeError> {
         let (kind, body) = decode_envelope(bytes)?;
         if kind != KIND_HELLO {
-            return Err(HandshakeError::Malformed {
-                what: "an answer instead of the caller's first message",
-            });
+            return Err(HandshakeError::Malformed { what: "expected a hello, found a response" });
         }
         let mut fields = HandshakeFields { rest: body };
         let hello = Hello {
@@ -127,15 +125,15 @@ impl Hello {
             start: StartId { number: 0, value: 0 },
             to: fields.node()?,
             lane: Lane::Messages,
-            behind: false,
+            rolled_back: false,
             probe: None,
         };
         let incarnation = u128::from_le_bytes(fields.array()?);
         let start = fields.start()?;
-        let (mut lane, mut behind, mut probe) = (Lane::Messages, false, None);
+        let (mut lane, mut rolled_back, mut probe) = (Lane::Messages, false, None);
         fields.optional(|tag, value| match tag {
             TAG_LANE if value == [LANE_BULK] => lane = Lane::Bulk,
-            TAG_BEHIND => behind = true,
+            TAG_ROLLED_BACK => rolled_back = true,
             TAG_PROBE => probe = Some(HandshakeFields { rest: value }.probe()),
             _ => {}
         })?;
@@ -143,14 +141,14 @@ impl Hello {
         if hello.min_version > hello.max_version {
             return Err(HandshakeError::Malformed { what: "the oldest version is above the newest" });
         }
-        Ok(Hello { from: Identity { incarnation, ..hello.from }, start, lane, behind, probe, ..hello })
+        Ok(Hello { from: Identity { incarnation, ..hello.from }, start, lane, rolled_back, probe, ..hello })
     }
 
-    /// Checks the versions, cluster, group and node ids of a connecting peer. `local` is this node, which supports no
-    /// version above `max_version`. Returns the version for the connection.
+    /// Checks the versions, cluster, group and node ids against `local`, and returns the negotiated version.
     ///
     /// # Errors
-    /// The reason why the peer is refused. It is sent to the peer.
+    ///
+    /// Returns the rejection to send to the peer.
     pub fn validate(&self, local: &Identity, max_version: u16) -> Result<u16, HandshakeRejection> {
         let caller = self.from.node;
         let node = local.node;
@@ -164,9 +162,9 @@ impl Hello {
             return Err(HandshakeRejection { code: RejectionCode::NoCommonVersion, text, known_start: None });
         };
         if self.probe.is_none() && local.cluster != ClusterId::NIL && self.from.cluster != local.cluster {
-            // The refusal does not contain the cluster id, because an attacker could use the id to connect.
+            // Leave out the cluster id, which an attacker could use to connect.
             let text = format!(
-                "{node} belongs to another cluster than {caller}: check the address under which {caller} looks for {}. If it is right, \
+                "{node} belongs to a different cluster than {caller}: check the address that {caller} uses for {}. If it is correct, \
                  one of the two was started with the data directory or the cluster token of another cluster",
                 self.to
             );
@@ -179,8 +177,8 @@ impl Hello {
         }
         if self.to != node || caller == node {
             let text = format!(
-                "this is {node}, {caller} looked for {}: correct the address of {} in the configuration of {caller}, or the \
-                 ids if two nodes were given the same",
+                "this is {node}, but {caller} expected {}: correct the address of {} in the configuration of {caller}, or the \
+                 ids if two nodes have the same one",
                 self.to, self.to
             );
             return Err(HandshakeRejection { code: RejectionCode::WrongNode, text, known_start: None });
@@ -190,7 +188,7 @@ impl Hello {
 }
 
 impl HandshakeResponse {
-    /// Encodes the answer. The text of a refusal is truncated to `MAX_REJECTION_TEXT_BYTES`.
+    /// Encodes the response, truncating the text of a rejection to 900 bytes.
     pub fn encode(&self) -> Vec<u8> {
         match self {
             HandshakeResponse::Accepted(ack) => {
@@ -199,8 +197,8 @@ impl HandshakeResponse {
                 body.extend_from_slice(&ack.node.get().to_le_bytes());
                 body.extend_from_slice(&ack.storage.incarnation.to_le_bytes());
                 put_start(&mut body, ack.storage.start);
-                if ack.storage.behind {
-                    put_optional(&mut body, TAG_BEHIND, &[]);
+                if ack.storage.rolled_back {
+                    put_optional(&mut body, TAG_ROLLED_BACK, &[]);
                 }
                 encode_envelope(KIND_ACCEPTED, &body)
             }
@@ -211,7 +209,7 @@ impl HandshakeResponse {
                     end -= 1;
                 }
                 let text = &rejection.text[..end];
-                let length = u16::try_from(text.len()).expect("MAX_REFUSAL_TEXT_BYTES fits 16 bits");
+                let length = u16::try_from(text.len()).expect("MAX_REJECTION_TEXT_BYTES fits 16 bits");
                 let mut body = Vec::with_capacity(3 + text.len());
                 body.push(rejection.code.number());
                 body.extend_from_slice(&length.to_le_bytes());
@@ -240,7 +238,7 @@ impl HandshakeResponse {
                 storage: StorageIdentity {
                     incarnation: u128::from_le_bytes(fields.array()?),
                     start: fields.start()?,
-                    behind: false,
+                    rolled_back: false,
                 },
             }),
             KIND_PROBED => HandshakeResponse::Probed(fields.reply()?),
@@ -255,16 +253,14 @@ impl HandshakeResponse {
                 })
             }
             _ => {
-                return Err(HandshakeError::Malformed {
-                    what: "a caller's first message instead of an answer",
-                });
+                return Err(HandshakeError::Malformed { what: "expected a response, found a hello" });
             }
         };
         fields.optional(|tag, value| match (&mut response, tag) {
             (HandshakeResponse::Rejected(rejection), TAG_KNOWN_START) => {
                 rejection.known_start = HandshakeFields { rest: value }.start().ok()
             }
-            (HandshakeResponse::Accepted(ack), TAG_BEHIND) => ack.storage.behind = true,
+            (HandshakeResponse::Accepted(ack), TAG_ROLLED_BACK) => ack.storage.rolled_back = true,
             _ => {}
         })?;
         Ok(response)
@@ -305,8 +301,7 @@ impl RejectionCode {
     }
 }
 
-/// Reads one handshake message. `decode` is called each time that bytes arrive. The buffer has a fixed size, so a
-/// caller cannot make this node allocate memory before its handshake.
+/// Reads one handshake message into a fixed buffer, so that an unauthenticated peer cannot cause allocations.
 pub(crate) async fn read_message<T>(
     stream: &mut (impl AsyncRead + Unpin),
     decode: fn(&[u8]) -> Result<T, HandshakeError>,
@@ -382,7 +377,7 @@ fn decode_envelope(bytes: &[u8]) -> Result<(u8, &[u8]), HandshakeError> {
         return Err(HandshakeError::Incomplete);
     }
     if body.len() > length {
-        return Err(HandshakeError::Malformed { what: "unexpected bytes before the handshake was answered" });
+        return Err(HandshakeError::Malformed { what: "unexpected bytes before the handshake response" });
     }
     let found = u32::from_le_bytes([head[12], head[13], head[14], head[15]]);
     if found != crc32c::crc32c_append(crc32c::crc32c(&head[..12]), body) {
@@ -401,14 +396,14 @@ impl<'a> HandshakeFields<'a> {
         let (taken, rest) = self
             .rest
             .split_at_checked(length)
-            .ok_or(HandshakeError::Malformed { what: "a field is cut short" })?;
+            .ok_or(HandshakeError::Malformed { what: "truncated field" })?;
         self.rest = rest;
         Ok(taken)
     }
 
     fn array<const N: usize>(&mut self) -> Result<[u8; N], HandshakeError> {
         let taken = self.take(N)?;
-        Ok(taken.try_into().expect("take gives as many bytes as asked for"))
+        Ok(taken.try_into().expect("take returns N bytes"))
     }
 
     fn u16(&mut self) -> Result<u16, HandshakeError> {
@@ -426,7 +421,7 @@ impl<'a> HandshakeFields<'a> {
         let is_valid = number <= MAX_NUMBER;
         is_valid
             .then_some(start)
-            .ok_or(HandshakeError::Malformed { what: "the number of a start is too large" })
+            .ok_or(HandshakeError::Malformed { what: "the start number is out of range" })
     }
 
     fn u64(&mut self) -> Result<u64, HandshakeError> {
@@ -498,8 +493,8 @@ const TAG_KNOWN_START: u16 = 1;
 /// The optional field with the purpose of a connection, one byte.
 const TAG_LANE: u16 = 1;
 const LANE_BULK: u8 = 1;
-/// The empty optional field of a node that is behind.
-const TAG_BEHIND: u16 = 2;
+/// The empty optional field of a node that was rolled back.
+const TAG_ROLLED_BACK: u16 = 2;
 /// The optional field with a bootstrap probe.
 const TAG_PROBE: u16 = 3;
 const MAGIC: &[u8; 8] = b"QUORPEER";
@@ -519,7 +514,7 @@ mod tests {
 
     /// Compares `newest_common_version` with a brute-force search, for all pairs of version ranges within 0 to 3.
     #[test]
-    fn the_newest_version_of_both_is_spoken() {
+    fn the_newest_common_version_is_chosen() {
         let ranges = || (0..4u16).flat_map(|min| (min..4).map(move |max| min..=max));
         for (one, other) in ranges().flat_map(|one| ranges().map(move |other| (one.clone(), other))) {
             let newest = (0..4).rev().find(|version| one.contains(version) && other.contains(version));

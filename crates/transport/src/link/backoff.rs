@@ -1,6 +1,4 @@
-//! The pause before the next attempt to connect: it grows exponentially and is random, so that nodes that lost the
-//! same peer do not all return at the same moment. A lost connection is first retried a few times in quick succession, to
-//! find out at once whether it was only reset or the peer has died.
+//! The delay between connection attempts: exponential backoff with full jitter, so that nodes that lost the same peer do not all return at once. A lost connection first gets a few quick attempts, to tell a reset from a crash.
 
 use std::time::Duration;
 
@@ -14,15 +12,14 @@ pub(crate) struct Backoff {
     max_ms: u64,
     failures: u32,
     rng: SplitMix64,
-    /// The pauses of the remaining quick attempts, in milliseconds.
+    /// The delays of the remaining quick attempts, in milliseconds.
     quick_ms: &'static [u64],
     /// Limits the rate of quick reconnects: connected time earns credit, and each series of quick attempts costs some.
     credit: Duration,
 }
 
 impl Backoff {
-    /// The first pause is between 0 and `initial_ms`, the next one between 0 and twice that, and so on up to `max_ms`.
-    /// Equal seeds give equal pauses.
+    /// The first delay is up to `initial_ms`; the bound then doubles, up to `max_ms`.
     pub(crate) fn new(initial_ms: u64, max_ms: u64, seed: u128) -> Backoff {
         let folded = (seed ^ (seed >> 64)) & u128::from(u64::MAX);
         let rng = SplitMix64::seed_from_u64(u64::try_from(folded).expect("masked to 64 bits"));
@@ -52,7 +49,7 @@ impl Backoff {
     }
 }
 
-/// The pauses before the first attempts after a lost connection, in milliseconds. One attempt is not enough: a dying
+/// The delays before the first attempts after a lost connection, in milliseconds. One attempt is not enough: a dying
 /// process may close its connections before its listener.
 const QUICK_MS: [u64; 7] = [0, 1, 2, 4, 8, 16, 32];
 /// With `MAX_CREDIT`, allows ten series of quick attempts in a row, and five a second in the long run.
@@ -79,7 +76,6 @@ mod tests {
         assert!(wait_after(1_000).is_zero());
     }
 
-    /// Each pause is random, and its upper bound doubles with each failure, up to the maximum. A lost connection restores the initial bound.
     #[test]
     fn waits_grow_to_the_limit_with_full_jitter() {
         let mut backoff = Backoff::new(10, 1_000, 42);
@@ -96,7 +92,6 @@ mod tests {
         assert!(backoff.next_wait().as_millis() <= 10, "after a success the first bound holds again");
     }
 
-    /// Two links with different random seeds wait for different times before they reconnect.
     #[test]
     fn seeds_spread_the_waits() {
         let waits = |seed| {

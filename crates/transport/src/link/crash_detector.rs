@@ -1,4 +1,4 @@
-//! Decides from failed connection attempts whether a peer's process has probably died (ADR 38).
+//! Infers from failed connection attempts that a peer's process has probably died (ADR 38).
 
 use std::io::ErrorKind;
 

@@ -36,7 +36,7 @@ use crate::link::crash_detector::CrashDetector;
 use crate::socket;
 use crate::task::{self, Task};
 
-/// Reports that the connection to a peer was established, refused or lost.
+/// A change in the state of a [`Link`].
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum LinkEvent {
     /// The link is connected. Frames can be sent.
@@ -48,9 +48,9 @@ pub enum LinkEvent {
         /// The start number that this node sent in the handshake and that the peer accepted.
         start: u64,
     },
-    /// The peer has refused the connection, because it has seen a more recent start of this node. This node's data directory may be an older copy.
+    /// The peer has seen a newer start of this node, whose data directory may have been rolled back.
     StaleStart {
-        /// The peer that refused the connection.
+        /// The peer that rejected the handshake.
         peer: NodeId,
         /// The most recent `StartId` that the peer claims to have seen from this node.
         known: StartId,
@@ -81,7 +81,7 @@ pub struct LinkStatus {
     pub connected: bool,
     /// Why the last connection failed or ended, as text; `None` if the link is connected or has not failed yet.
     pub last_error: Option<String>,
-    /// The peer refused the last connection because this node is not a member of the cluster.
+    /// Whether the peer rejected the last handshake because this node is not a member.
     pub unknown_to_peer: bool,
     /// The last connection reached the peer, but one side rejected the other's identity or certificate.
     pub rejected: bool,
@@ -89,7 +89,7 @@ pub struct LinkStatus {
     pub frames_sent: u64,
     /// Bytes written to the socket since the start, frame headers included.
     pub bytes_sent: u64,
-    /// Frames that were refused or dropped.
+    /// Frames that were not queued, or were discarded from the queue.
     pub frames_dropped: u64,
     /// Connections that failed or were lost, since the start.
     pub failures: u64,
@@ -110,7 +110,7 @@ impl Link {
     /// Starts the task of the link on `tasks`. It connects to `address` (`host:port`, resolved at each attempt), and
     /// connects again after each loss, until `stop` is cancelled or the handle is dropped. `wrap` turns each event
     /// into a message for `inbox`. The task waits while the inbox is full.
-    #[expect(clippy::too_many_arguments, reason = "what a link needs of its node, each once")]
+    #[expect(clippy::too_many_arguments, reason = "called from one place")]
     pub fn start<M: Send + 'static>(
         endpoint: Arc<Endpoint>,
         peer: NodeId,
@@ -163,7 +163,7 @@ impl Link {
         result
     }
 
-    /// Ends the current or the next pause between two connection attempts. Call it when the peer is known to be running again.
+    /// Ends the current or the next delay between two connection attempts. Call it when the peer is known to be running again.
     pub fn reconnect_now(&self) {
         self.shared.reconnect.notify_one();
     }
@@ -227,9 +227,8 @@ struct LinkState {
     frames_dropped: AtomicU64,
     failures: AtomicU64,
     last_error: Mutex<Option<String>>,
-    /// Whether the peer refused the last connection because it does not know this node as a member.
     unknown_to_peer: AtomicBool,
-    /// Ends the pause before the next connection attempt.
+    /// Ends the delay before the next connection attempt.
     reconnect: Notify,
     rejected: AtomicBool,
 }
@@ -273,11 +272,7 @@ impl Worker {
                             tokio::time::sleep(BOOTSTRAP_PROBE_INTERVAL).await;
                             continue;
                         }
-                        // The peer refused the handshake because this node seemed to run on outdated data. `known` is the newest `StartId` that the
-                        // peer has seen from this node.
-                        //
-                        // Ignore the refusal unless that start is really newer than the current one. A suspended peer may answer an old
-                        // handshake late, and a hostile one may echo the start that it was just shown.
+                        // Ignore the rejection unless `known` really is newer than the current start. A suspended peer may respond to an old handshake late, and a hostile one may echo the start it was just sent.
                         if let LinkError::Rejected(HandshakeRejection { known_start: Some(known), .. }) =
                             error
                             && !(self.endpoint.start)().follows(known)
@@ -287,7 +282,7 @@ impl Worker {
                         }
                     }
                 }
-                self.pause().await;
+                self.wait_before_reconnect().await;
             }
         };
         tokio::select! {
@@ -299,9 +294,9 @@ impl Worker {
     }
 
     /// Waits before the next connection attempt.
-    async fn pause(&mut self) {
+    async fn wait_before_reconnect(&mut self) {
         let wait = self.backoff.next_wait();
-        // Part of the pause is always kept, or two nodes that drop each other's connections would wake each other without end.
+        // Always keep part of the delay, or two nodes that drop each other's connections would wake each other forever.
         let kept = wait.min(MIN_RECONNECT_DELAY);
         if !kept.is_zero() {
             tokio::time::sleep(kept).await;
@@ -342,7 +337,7 @@ impl Worker {
         let _ = inbox.send(wrap(LinkEvent::Down { peer, reason: error.to_string() })).await;
     }
 
-    /// One attempt: resolve the address, connect, shake hands.
+    /// One attempt: resolve, connect, handshake.
     async fn connect(&self) -> Result<(Stream, Option<PeerCertificate>, LinkEvent), LinkError> {
         let config = &self.endpoint.config;
         if self.shared.lane == Lane::Bulk && self.endpoint.bootstrap.cluster().is_none() {
@@ -365,7 +360,7 @@ impl Worker {
         })?
     }
 
-    /// Encrypts the connection if this node has certificates, and checks that the right node answers.
+    /// Starts TLS if it is configured, and checks that the certificate is the expected node's.
     async fn encrypt(&self, stream: TcpStream) -> Result<(Stream, Option<PeerCertificate>), LinkError> {
         let Some(tls) = &self.endpoint.tls else { return Ok((Stream::Plain(stream), None)) };
         let connected = tls.connect_node(stream).await;
@@ -379,7 +374,7 @@ impl Worker {
     /// may be unreachable.
     async fn open(&self) -> Result<TcpStream, LinkError> {
         const OPERATION: &str = "connecting";
-        const RESOLVING: &str = "looking the address up";
+        const RESOLVING: &str = "resolving the address";
         let config = &self.endpoint.config;
         let after_ms = config.connect_timeout_ms;
         // No timeout: the system resolver has its own, and needs 5 s to fail over to the next name server.
@@ -412,7 +407,7 @@ impl Worker {
             start,
             to: peer,
             lane: self.shared.lane,
-            behind: (self.endpoint.is_behind)(),
+            rolled_back: (self.endpoint.is_rolled_back)(),
             probe,
         };
         stream
@@ -433,7 +428,7 @@ impl Worker {
             (HandshakeResponse::Probed(reply), Some(probe)) => {
                 let what = match reply {
                     ProbeReply::Mismatch => {
-                        "the peer has another cluster token or other initial members: give all nodes the same"
+                        "the peer has a different cluster token or initial members: they must match on all nodes"
                     }
                     ProbeReply::Empty { .. } | ProbeReply::Member(_) | ProbeReply::Busy => NO_CLUSTER,
                 };
@@ -441,25 +436,27 @@ impl Worker {
                 return Err(LinkError::Bootstrapping(what));
             }
             (HandshakeResponse::Accepted(_), Some(_)) | (HandshakeResponse::Probed(_), None) => {
-                return Err(HandshakeError::Malformed { what: "the answer does not fit the request" }.into());
+                return Err(
+                    HandshakeError::Malformed { what: "the response does not match the request" }.into()
+                );
             }
         };
         if !(hello.min_version..=hello.max_version).contains(&ack.version) {
             return Err(HandshakeError::Malformed {
-                what: "the answer names a version that was not offered",
+                what: "the response selects a version that was not offered",
             }
             .into());
         }
         if ack.node != peer {
-            let text = format!("expected {peer}, but {} answered: correct the address of {peer}", ack.node);
+            let text = format!("expected {peer}, but reached {}: correct the address of {peer}", ack.node);
             return Err(LinkError::Rejected(HandshakeRejection {
                 code: RejectionCode::WrongNode,
                 text,
                 known_start: None,
             }));
         }
-        let refused = |(rejection, detail)| LinkError::RejectedLocally { rejection, detail };
-        check_peer(&self.endpoint, peer, ack.storage, Direction::Outbound).await.map_err(refused)?;
+        let rejected = |(rejection, detail)| LinkError::RejectedLocally { rejection, detail };
+        check_peer(&self.endpoint, peer, ack.storage, Direction::Outbound).await.map_err(rejected)?;
         Ok(ack)
     }
 
@@ -549,14 +546,14 @@ impl Worker {
 
 /// Waits for the end of the connection. The peer never sends on it, so any received byte is an error.
 async fn wait_closed(read: &mut ReadHalf<Stream>) -> LinkError {
-    const OPERATION: &str = "it was open";
+    const OPERATION: &str = "idle";
     let mut byte = [0u8; 1];
     match read.read(&mut byte).await {
         Ok(0) => LinkError::Closed { operation: OPERATION },
         // TLS reports `UnexpectedEof` if the peer closed the connection without a `close_notify` alert.
         Err(error) if error.kind() == ErrorKind::UnexpectedEof => LinkError::Closed { operation: OPERATION },
         Ok(_) => HandshakeError::Malformed {
-            what: "unexpected bytes after the handshake answer on a send-only connection",
+            what: "unexpected bytes after the handshake on a send-only connection",
         }
         .into(),
         Err(source) => LinkError::Io { operation: "reading", source },
@@ -588,13 +585,13 @@ async fn write_all(
     }
 }
 
-/// The part of a pause between connection attempts that [`Link::reconnect_now`] does not cut.
+/// The part of a delay between connection attempts that [`Link::reconnect_now`] does not cut.
 const MIN_RECONNECT_DELAY: Duration = Duration::from_millis(10);
 
 /// The state of a link whose peer is up while the bootstrap is not complete.
-const NO_CLUSTER: &str = "the peer is up; waiting for the bootstrap of the cluster";
+const NO_CLUSTER: &str = "the peer is up; waiting for the cluster to bootstrap";
 
-/// The pause between two bootstrap probes.
+/// The delay between two bootstrap probes.
 const BOOTSTRAP_PROBE_INTERVAL: Duration = Duration::from_millis(50);
 
 /// The maximum number of IP addresses to try when connecting to a peer's host name.
@@ -616,7 +613,7 @@ mod tests {
     /// Regression test: the time limit covered the whole frame. Over a slow network the connection was closed in the
     /// middle of each large frame, and the frame never arrived.
     #[tokio::test(start_paused = true)]
-    async fn a_slow_peer_gets_a_large_frame_and_a_peer_that_reads_nothing_is_given_up() {
+    async fn the_write_timeout_applies_to_stalls_not_to_slow_peers() {
         let (mut near, mut far) = tokio::io::duplex(64);
         let slow_reader = tokio::spawn(async move {
             let mut got = vec![0; 6_400];

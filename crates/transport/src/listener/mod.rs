@@ -1,4 +1,4 @@
-//! Incoming connections: accepts the connections of the peers and passes their frames to the caller's bounded inbox.
+//! Inbound connections: accepts peers and delivers their frames to the caller's bounded inbox.
 
 use std::collections::BTreeMap;
 use std::fmt::Display;
@@ -255,7 +255,6 @@ struct Established {
     lane: Lane,
 }
 
-/// The data that each connection task needs.
 struct AcceptContext<M, D> {
     shared: Arc<ListenerState>,
     inbox: mpsc::Sender<M>,
@@ -286,9 +285,9 @@ where
                     });
                 }
                 Err(error) => {
-                    // Most likely the process has no free file descriptor. The pause gives other connections time to
+                    // Most likely the process has no free file descriptor. The delay gives other connections time to
                     // close.
-                    tracing::warn!(%error, "cannot accept a connection of a peer, trying again");
+                    tracing::warn!(%error, "failed to accept a peer connection; retrying");
                     tokio::time::sleep(ACCEPT_RETRY_DELAY).await;
                 }
             }
@@ -335,10 +334,10 @@ where
         let connection = Connection { number, end: end.clone(), ended, is_member };
         let Ok(older) = shared.register(peer, lane, connection) else { return };
         let since = Instant::now();
-        // Log the connection only once it has lasted for `MIN_LOGGED_LIFETIME`. A peer that refuses this node reconnects twice a second, which would fill the log.
+        // Log only connections that last: a peer that rejects this node reconnects twice a second.
         let log_connected = async {
             tokio::time::sleep(MIN_LOGGED_LIFETIME).await;
-            tracing::info!(%peer, "a peer has connected");
+            tracing::info!(%peer, "peer connected");
             std::future::pending().await
         };
         let receive = async {
@@ -368,9 +367,9 @@ where
             shared.counts.connections_corrupt.fetch_add(1, Ordering::Relaxed);
             tracing::error!(%peer, reason = %error, "closing a connection: the peer sent an invalid message");
         } else if since.elapsed() < MIN_LOGGED_LIFETIME {
-            tracing::debug!(%peer, reason = %error, "the connection of a peer has ended at once");
+            tracing::debug!(%peer, reason = %error, "peer disconnected immediately");
         } else {
-            tracing::info!(%peer, reason = %error, "the connection of a peer has ended");
+            tracing::info!(%peer, reason = %error, "peer disconnected");
         }
     }
 
@@ -393,7 +392,7 @@ where
             };
             if count == 0 {
                 return match reader.finish() {
-                    Ok(()) => LinkError::Closed { operation: "it was open" },
+                    Ok(()) => LinkError::Closed { operation: "reading" },
                     Err(error) => error.into(),
                 };
             }
@@ -423,7 +422,8 @@ where
                 let bytes = u32::try_from(bytes).expect("the bound on max_inbound_bytes fits 32 bits");
                 let own = Arc::clone(budget).acquire_many_owned(bytes).await;
                 let shared = Arc::clone(&self.shared.budgets.all).acquire_many_owned(bytes).await;
-                let permit = InboxPermit([own, shared].map(|permit| permit.expect("nobody closes a budget")));
+                let permit =
+                    InboxPermit([own, shared].map(|permit| permit.expect("budgets are never closed")));
                 let message = (self.decode)(Inbound { from: peer, frames, permit })
                     .map_err(|error| LinkError::Body(error.to_string()))?;
                 self.inbox.send(message).await.map_err(|_| LinkError::Stopping)?;
@@ -457,7 +457,7 @@ fn take_frames(
 }
 
 impl ListenerState {
-    /// The called node's side of the handshake.
+    /// The accepting side of the handshake.
     async fn handshake(&self, stream: TcpStream) -> Result<Established, LinkError> {
         socket::prepare(&stream, &self.endpoint.config)
             .map_err(|source| LinkError::Io { operation: "setting up the socket", source })?;
@@ -473,7 +473,7 @@ impl ListenerState {
         let hello = read_message(&mut stream, Hello::decode).await?;
         let result = match check_certificate(certificate.as_ref(), hello.from.node) {
             Ok(()) => self.check_hello(&hello).await,
-            Err(rejection) => Err((rejection, format!("the caller says that it is {}", hello.from.node))),
+            Err(rejection) => Err((rejection, format!("the peer claims to be {}", hello.from.node))),
         };
         let response = match &result {
             Ok(response) => response.clone(),
@@ -482,29 +482,29 @@ impl ListenerState {
         stream
             .write_all(&response.encode())
             .await
-            .map_err(|source| LinkError::Io { operation: "answering the handshake", source })?;
+            .map_err(|source| LinkError::Io { operation: "sending the handshake response", source })?;
         stream
             .flush()
             .await
-            .map_err(|source| LinkError::Io { operation: "answering the handshake", source })?;
+            .map_err(|source| LinkError::Io { operation: "sending the handshake response", source })?;
         match result {
-            Ok(HandshakeResponse::Probed(_)) => Err(LinkError::Bootstrapping("answered a probe")),
+            Ok(HandshakeResponse::Probed(_)) => Err(LinkError::Bootstrapping("replied to a probe")),
             Ok(_) => Ok(Established { stream, certificate, peer: hello.from.node, lane: hello.lane }),
             Err((rejection, detail)) => {
-                // Shut down the write side first, so that the peer receives the refusal. Closing a socket with unread incoming data causes a TCP
-                // reset, which can discard the refusal.
+                // Closing a socket with unread data sends a TCP reset, which can discard the rejection, so shut down the write side first.
                 stream.shutdown().await.map_err(|source| LinkError::Io { operation: "closing", source })?;
                 Err(LinkError::RejectedLocally { rejection, detail })
             }
         }
     }
 
-    /// Accepts or refuses the handshake of a connecting node. The `String` in the error holds details for this node's diagnostic log.
+    /// Accepts or rejects a hello. The `String` in the error holds details for the local log.
     async fn check_hello(&self, hello: &Hello) -> Result<HandshakeResponse, (HandshakeRejection, String)> {
         let identity = self.endpoint.identity_for(hello.from.node);
         let version = hello.validate(&identity, self.endpoint.config.max_wire_version);
         let version = version.map_err(|rejection| {
-            let detail = format!("this cluster is {}, the caller's {}", identity.cluster, hello.from.cluster);
+            let detail =
+                format!("this cluster is {}, the peer's is {}", identity.cluster, hello.from.cluster);
             (rejection, detail)
         })?;
         let bootstrap = &self.endpoint.bootstrap;
@@ -515,13 +515,16 @@ impl ListenerState {
             bootstrap.with(|state| state.on_inbound_connection(hello.from.node, hello.from.cluster));
             let text = format!("{} has an empty data directory and belongs to no cluster yet", identity.node);
             let rejection = HandshakeRejection { code: RejectionCode::NoCluster, text, known_start: None };
-            return Err((rejection, format!("the caller's cluster is {}", hello.from.cluster)));
+            return Err((rejection, format!("the peer's cluster is {}", hello.from.cluster)));
         }
-        let storage =
-            StorageIdentity { incarnation: hello.from.incarnation, start: hello.start, behind: hello.behind };
+        let storage = StorageIdentity {
+            incarnation: hello.from.incarnation,
+            start: hello.start,
+            rolled_back: hello.rolled_back,
+        };
         check_peer(&self.endpoint, hello.from.node, storage, Direction::Inbound).await?;
-        let (start, behind) = ((self.endpoint.start)(), (self.endpoint.is_behind)());
-        let storage = StorageIdentity { incarnation: identity.incarnation, start, behind };
+        let (start, rolled_back) = ((self.endpoint.start)(), (self.endpoint.is_rolled_back)());
+        let storage = StorageIdentity { incarnation: identity.incarnation, start, rolled_back };
         Ok(HandshakeResponse::Accepted(HandshakeAck { version, node: identity.node, storage }))
     }
 
@@ -582,17 +585,17 @@ impl ListenerState {
         self.counts.handshakes_failed.fetch_add(1, Ordering::Relaxed);
         let reason = error.to_string();
         let mut state = self.state.lock().unwrap_or_else(PoisonError::into_inner);
-        // Founders that learn of their cluster a moment before this node are no cause for a warning.
+        // Expected when initial members learn their cluster id a moment before this node.
         let is_early = matches!(error, LinkError::RejectedLocally { rejection, .. } if rejection.code == RejectionCode::NoCluster);
         if !is_early && state.should_warn(&reason, Instant::now()) {
-            tracing::warn!(%reason, "a connection on the peer port failed before it was accepted");
+            tracing::warn!(%reason, "inbound peer handshake failed");
         } else {
-            tracing::debug!(%reason, "a connection on the peer port failed before it was accepted");
+            tracing::debug!(%reason, "inbound peer handshake failed");
         }
     }
 }
 
-/// The pause after an error of `accept`.
+/// The delay after an error of `accept`.
 const ACCEPT_RETRY_DELAY: Duration = Duration::from_millis(100);
 /// The estimated size of a decoded message. It counts toward the inbox's byte budget in addition to the frame.
 const MESSAGE_BYTES: usize = 128;
@@ -614,7 +617,7 @@ mod tests {
     /// Regression test: the inbox's memory budget counted only the bytes of each frame, not the memory of the decoded message. So a budget of 32 MiB
     /// admitted 1.6 million small messages, which used 160 MiB. Known bug Q09.
     #[test]
-    fn small_messages_take_their_memory_from_the_budget() {
+    fn small_messages_count_their_overhead_against_the_budget() {
         let frames = vec![Frame { kind: 1, body: Bytes::new() }; 1_000];
         assert!(inbox_bytes(&frames) > 1_000 * MESSAGE_BYTES);
     }

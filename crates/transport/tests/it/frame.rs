@@ -3,6 +3,8 @@
 
 use bytes::{Bytes, BytesMut};
 use quorate_transport::{FRAME_HEADER_BYTES, Frame, FrameError, FrameReader};
+use rand_xoshiro::SplitMix64;
+use rand_xoshiro::rand_core::{Rng as _, SeedableRng as _};
 
 const MAX_BODY_BYTES: usize = 4_096;
 const READ_BUFFER_BYTES: usize = 1_024;
@@ -48,7 +50,7 @@ fn encode(frames: &[Frame]) -> Vec<u8> {
 }
 
 #[test]
-fn frames_survive_any_cut_into_chunks() {
+fn frames_decode_however_the_stream_is_split() {
     let bytes = encode(&frames());
     for chunk in 1..=bytes.len() {
         assert_eq!(read(&bytes, chunk), (frames(), Ok(())), "in chunks of {chunk} bytes");
@@ -89,7 +91,7 @@ fn each_truncation_is_detected() {
 }
 
 #[test]
-fn a_length_above_the_limit_takes_no_memory() {
+fn an_oversized_length_allocates_nothing() {
     let at_limit = Frame { kind: 1, body: Bytes::from(vec![5; MAX_BODY_BYTES]) };
     assert_eq!(read(&encode(std::slice::from_ref(&at_limit)), 512), (vec![at_limit], Ok(())));
     for body_len in [MAX_BODY_BYTES + 1, 1 << 20] {
@@ -105,7 +107,7 @@ fn a_length_above_the_limit_takes_no_memory() {
 
 /// The frame reader never panics on random input. The reader also never accepts such input as a frame, because a frame has 48 bits of checksums.
 #[test]
-fn random_bytes_are_no_frames() {
+fn random_bytes_never_decode_as_frames() {
     let mut rng = SplitMix64::seed_from_u64(1);
     for round in 0..20_000 {
         let mut bytes = [0; 64];
@@ -117,7 +119,7 @@ fn random_bytes_are_no_frames() {
 
 /// A small body that is kept for long must not keep the whole read buffer alive. A large body is not copied.
 #[test]
-fn small_bodies_leave_the_read_buffer() {
+fn small_bodies_are_copied_out_of_the_read_buffer() {
     let body_len = |len: usize| {
         let mut reader = FrameReader::new(MAX_BODY_BYTES, READ_BUFFER_BYTES);
         let two = [

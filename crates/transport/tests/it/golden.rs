@@ -16,17 +16,18 @@ use quorate_transport::{
 use crate::support::{bytes_of, frame};
 
 #[test]
-fn the_bytes_of_version_1_are_as_recorded() {
+fn version_1_matches_the_golden_file() {
     let cluster = ClusterId(*b"a cluster's name");
     let from =
         Identity { cluster, group: GroupId(0), node: NodeId::new(1), incarnation: 0x0123_4567_89AB_CDEF };
     let start = StartId { number: 3, value: 0x3333 };
     let (to, lane) = (NodeId::new(2), Lane::Messages);
-    let hello = Hello { min_version: 1, max_version: 1, from, start, to, lane, behind: false, probe: None };
+    let hello =
+        Hello { min_version: 1, max_version: 1, from, start, to, lane, rolled_back: false, probe: None };
     let ack = HandshakeAck {
         version: 1,
         node: to,
-        storage: StorageIdentity { incarnation: 0xFEDC, start, behind: false },
+        storage: StorageIdentity { incarnation: 0xFEDC, start, rolled_back: false },
     };
     let rejection = HandshakeRejection {
         code: RejectionCode::WrongNode,
@@ -35,8 +36,8 @@ fn the_bytes_of_version_1_are_as_recorded() {
     };
     let messages: [(&str, Vec<u8>); 5] = [
         ("hello", hello.encode()),
-        ("welcome", HandshakeResponse::Accepted(ack).encode()),
-        ("refused", HandshakeResponse::Rejected(rejection).encode()),
+        ("accepted", HandshakeResponse::Accepted(ack).encode()),
+        ("rejected", HandshakeResponse::Rejected(rejection).encode()),
         ("empty frame", bytes_of(&[frame(1, Bytes::new())]).to_vec()),
         ("frame", bytes_of(&[frame(2, "a body")]).to_vec()),
     ];

@@ -17,12 +17,12 @@ fn hello() -> Hello {
         incarnation: 0xA1,
     };
     let (to, lane) = (NodeId::new(2), Lane::Messages);
-    Hello { min_version: 0, max_version: 3, from, start: START, to, lane, behind: false, probe: None }
+    Hello { min_version: 0, max_version: 3, from, start: START, to, lane, rolled_back: false, probe: None }
 }
 
 fn responses() -> [HandshakeResponse; 3] {
     let text = "n2 does not know n1".to_owned();
-    let storage = StorageIdentity { incarnation: u128::MAX, start: START, behind: false };
+    let storage = StorageIdentity { incarnation: u128::MAX, start: START, rolled_back: false };
     [
         HandshakeResponse::Accepted(HandshakeAck { version: 0, node: NodeId::new(2), storage }),
         HandshakeResponse::Rejected(HandshakeRejection {
@@ -40,7 +40,7 @@ fn responses() -> [HandshakeResponse; 3] {
 
 /// The `lane` field of a `Hello` is optional, and defaults to `Lane::Messages`. A node that does not know the field skips it.
 #[test]
-fn a_bulk_connection_says_so_in_an_optional_field() {
+fn the_bulk_lane_is_an_optional_field() {
     let bulk = Hello { lane: Lane::Bulk, ..hello() };
     assert_eq!(Hello::decode(&bulk.encode()), Ok(bulk));
     assert_eq!(Hello::decode(&hello().encode()), Ok(hello()));
@@ -82,12 +82,12 @@ fn check<T: PartialEq + std::fmt::Debug>(
     );
     for cut in [1, 2, 3, 4, 6, 10] {
         let error = decode(&extend(bytes, &optional[..cut])).expect_err("a cut optional field");
-        assert_eq!(error, HandshakeError::Malformed { what: "a field is cut short" }, "cut at {cut}");
+        assert_eq!(error, HandshakeError::Malformed { what: "truncated field" }, "cut at {cut}");
     }
 }
 
 #[test]
-fn messages_are_read_back_or_refused() {
+fn handshakes_round_trip_and_corruption_is_rejected() {
     check(&hello(), &hello().encode(), Hello::decode);
     for response in responses() {
         check(&response, &response.encode(), HandshakeResponse::decode);
@@ -95,7 +95,7 @@ fn messages_are_read_back_or_refused() {
 }
 
 #[test]
-fn what_is_no_handshake_is_named() {
+fn other_protocols_are_identified() {
     let hello = hello().encode();
     let ack = responses()[0].encode();
     let mut zero_node = hello.clone();
@@ -117,21 +117,18 @@ fn what_is_no_handshake_is_named() {
         (&too_long, HandshakeError::TooLarge { len_bytes: 1025, max_bytes: 1024 }),
         (&extend(&zero_node, &[]), malformed("a node id is out of range")),
         (&extend(&backward, &[]), malformed("the oldest version is above the newest")),
-        (&followed, malformed("unexpected bytes before the handshake was answered")),
-        (&ack, malformed("an answer instead of the caller's first message")),
+        (&followed, malformed("unexpected bytes before the handshake response")),
+        (&ack, malformed("expected a hello, found a response")),
     ];
     for (bytes, error) in cases {
         assert_eq!(Hello::decode(bytes), Err(error), "{}", String::from_utf8_lossy(bytes));
     }
-    assert_eq!(
-        HandshakeResponse::decode(&hello),
-        Err(malformed("a caller's first message instead of an answer"))
-    );
+    assert_eq!(HandshakeResponse::decode(&hello), Err(malformed("expected a response, found a hello")));
 }
 
 /// The text of a long refusal is truncated at a UTF-8 character boundary, so that it fits into a handshake message.
 #[test]
-fn a_long_refusal_is_cut() {
+fn a_long_rejection_is_truncated() {
     let rejection = HandshakeRejection {
         code: RejectionCode::CheckFailed,
         text: format!("x{}", "é".repeat(2_000)),
@@ -144,9 +141,9 @@ fn a_long_refusal_is_cut() {
     assert!(read.text.len() <= 900 && rejection.text.starts_with(&read.text), "{} bytes", read.text.len());
 }
 
-/// The answer of node 2 to each kind of caller.
+/// The response of node 2 to each kind of caller.
 #[test]
-fn each_wrong_caller_is_refused_by_name() {
+fn each_invalid_hello_gets_its_rejection_code() {
     let local = Identity { node: NodeId::new(2), ..hello().from };
     let other_cluster = Identity { cluster: ClusterId([9; 16]), ..hello().from };
     let other_group = Identity { group: GroupId(4), ..hello().from };
@@ -167,7 +164,7 @@ fn each_wrong_caller_is_refused_by_name() {
             Hello { to: NodeId::new(3), ..hello() },
             Err((RejectionCode::WrongNode, "correct the address of n3")),
         ),
-        (Hello { from: itself, ..hello() }, Err((RejectionCode::WrongNode, "two nodes were given the same"))),
+        (Hello { from: itself, ..hello() }, Err((RejectionCode::WrongNode, "two nodes have the same one"))),
     ];
     for (hello, expected) in cases {
         match (hello.validate(&local, MAX_WIRE_VERSION), expected) {
@@ -182,14 +179,14 @@ fn each_wrong_caller_is_refused_by_name() {
 }
 
 #[test]
-fn probes_replies_and_the_flag_behind_survive_the_wire() {
+fn probes_replies_and_the_rollback_flag_round_trip() {
     let probe = Some(Probe { token: u128::MAX - 1, members: 2, round: 3, confirm: true });
-    let sent = Hello { behind: true, probe, ..hello() };
+    let sent = Hello { rolled_back: true, probe, ..hello() };
     assert_eq!(Hello::decode(&sent.encode()), Ok(sent));
     let founders = (1..=31).map(|node| (NodeId::new(node), node << 40)).collect();
     let member = ProbeReply::Member(ClusterRecord { id: sent.from.cluster, founders });
     let replies = [ProbeReply::Empty { incarnation: 5 }, member, ProbeReply::Busy, ProbeReply::Mismatch];
-    let storage = StorageIdentity { incarnation: 1, start: START, behind: true };
+    let storage = StorageIdentity { incarnation: 1, start: START, rolled_back: true };
     let ack = HandshakeResponse::Accepted(HandshakeAck { version: 1, node: sent.to, storage });
     for response in replies.map(HandshakeResponse::Probed).into_iter().chain([ack]) {
         assert_eq!(HandshakeResponse::decode(&response.encode()), Ok(response));

@@ -13,7 +13,7 @@ use tracing::{Event, Level, Metadata, Subscriber};
 
 use crate::support::{CLUSTER, Node, bytes_of, call, closed, config, frame, hello, identity, soon, until};
 
-/// The caller is refused with `code`, and the connection is closed after the answer.
+/// The caller is refused with `code`, and the connection is closed after the response.
 async fn check_refused(hello: Hello, code: RejectionCode) {
     let two = Node::new(identity(2), config());
     let listener = two.listen().await;
@@ -107,7 +107,7 @@ async fn garbage_on_the_peer_port_is_closed() {
         &corrupt_hello,
     ];
     for bytes in garbage {
-        let mut stream = TcpStream::connect(listener.local_addr()).await.expect("somebody listens");
+        let mut stream = TcpStream::connect(listener.local_addr()).await.expect("the listener is up");
         // The listener may close the connection before all bytes are written.
         let _ = stream.write_all(bytes).await;
         let _ = stream.shutdown().await;
@@ -232,7 +232,7 @@ async fn a_full_inbox_slows_the_sender_down() {
 /// The number of waiting messages does not bound the memory, because a frame may have 16 MiB. So their bytes are
 /// bounded for each connection.
 #[tokio::test]
-async fn what_lies_in_the_inbox_of_one_connection_is_bounded_in_bytes() {
+async fn inbox_bytes_are_bounded_per_connection() {
     const BODY_BYTES: usize = 64_000;
     let limits = || TransportConfig {
         max_frame_body_bytes: BODY_BYTES,
@@ -266,7 +266,7 @@ async fn what_lies_in_the_inbox_of_one_connection_is_bounded_in_bytes() {
 async fn a_silent_caller_is_closed() {
     let two = Node::new(identity(2), config());
     let listener = two.listen().await;
-    let mut silent = TcpStream::connect(listener.local_addr()).await.expect("somebody listens");
+    let mut silent = TcpStream::connect(listener.local_addr()).await.expect("the listener is up");
     let mut byte = [0u8];
     let started = tokio::time::Instant::now();
     assert_eq!(soon(silent.read(&mut byte)).await.expect("closed in order"), 0);
@@ -282,7 +282,7 @@ async fn silent_callers_do_not_keep_a_peer_out() {
     let listener = two.listen().await;
     let mut silent = Vec::new();
     for _ in 0..200 {
-        silent.push(TcpStream::connect(listener.local_addr()).await.expect("somebody listens"));
+        silent.push(TcpStream::connect(listener.local_addr()).await.expect("the listener is up"));
     }
     let (_stream, response) = call(listener.local_addr(), &hello(identity(1), 2)).await;
     assert!(matches!(response, HandshakeResponse::Accepted(_)), "{response:?}");
@@ -293,7 +293,7 @@ async fn silent_callers_do_not_keep_a_peer_out() {
 
 /// Non-members (in this test the ids from 6 on) cannot displace the connections of members, even if they use many ids.
 #[tokio::test]
-async fn strangers_have_few_connections_and_take_none_from_members() {
+async fn non_members_get_few_connections_and_displace_no_member() {
     let two = Node::new(identity(2), TransportConfig { max_non_member_connections: 2, ..config() });
     let listener = two.listen().await;
     let mut open = Vec::new();
@@ -323,7 +323,7 @@ async fn all_connections_together_are_bounded() {
 }
 
 #[tokio::test]
-async fn a_connection_is_closed_when_the_node_wants_it() {
+async fn the_node_can_close_a_peers_connections() {
     let two = Node::new(identity(2), config());
     let listener = two.listen().await;
     let (mut stream, _) = call(listener.local_addr(), &hello(identity(1), 2)).await;

@@ -9,7 +9,7 @@ use tokio::net::TcpListener;
 use crate::support::{Event, Node, config, failed_with, frame, identity, response, until};
 
 #[tokio::test]
-async fn a_name_is_looked_up_until_one_of_its_addresses_answers() {
+async fn each_address_of_a_host_name_is_tried() {
     let mut one = Node::new(identity(1), config());
     let mut two = Node::new(identity(2), config());
     // On many machines `localhost` resolves to ::1 first, on which no node listens.
@@ -19,7 +19,7 @@ async fn a_name_is_looked_up_until_one_of_its_addresses_answers() {
     assert_eq!(link.try_send(frame(1, "x")), Ok(()));
     assert_eq!(two.frames().await.1, [frame(1, "x")]);
     let nobody = one.link(3, "an address without a port");
-    assert!(!failed_with(&nobody, "looking the address up").await.rejected);
+    assert!(!failed_with(&nobody, "resolving the address").await.rejected);
     one.stopped().await;
     two.stopped().await;
 }
@@ -100,10 +100,10 @@ async fn check_refused(caller: Identity, called: Identity, words: &str) {
 }
 
 #[tokio::test]
-async fn a_wrong_peer_is_refused_by_name_with_what_to_do() {
+async fn a_rejection_names_the_cause_and_the_fix() {
     let stranger = Identity { cluster: ClusterId([8; 16]), ..identity(1) };
-    check_refused(stranger, identity(2), "refused (wrong cluster)").await;
-    check_refused(identity(1), identity(3), "refused (wrong node)").await;
+    check_refused(stranger, identity(2), "rejected (wrong cluster)").await;
+    check_refused(identity(1), identity(3), "rejected (wrong node)").await;
     check_refused(identity(12), identity(2), "n2 does not know n12 as a member").await;
     let lost_disk = Identity { incarnation: 5, ..identity(1) };
     check_refused(lost_disk, identity(2), "only one process runs as n1").await;
@@ -112,17 +112,17 @@ async fn a_wrong_peer_is_refused_by_name_with_what_to_do() {
 }
 
 #[tokio::test]
-async fn a_node_that_answers_under_another_id_is_refused() {
+async fn a_peer_with_the_wrong_node_id_is_rejected() {
     let one = Node::new(identity(1), config());
     let listener = TcpListener::bind("127.0.0.1:0").await.expect("a free port");
     let link = one.link(2, listener.local_addr().expect("bound").to_string());
     let _stream = response(&listener, identity(3)).await;
-    failed_with(&link, "expected n2, but n3 answered").await;
+    failed_with(&link, "expected n2, but reached n3").await;
     one.stopped().await;
 }
 
 #[tokio::test]
-async fn a_link_comes_back_when_its_peer_does() {
+async fn a_link_reconnects_when_its_peer_returns() {
     let mut one = Node::new(identity(1), config());
     let two = Node::new(identity(2), config());
     let address = two.listen_for_good().await.local_addr();
@@ -179,7 +179,7 @@ async fn check_overflow(config: TransportConfig, body_len: usize) {
 }
 
 #[tokio::test]
-async fn a_full_queue_says_so_by_count_and_by_bytes() {
+async fn the_send_queue_is_bounded_by_count_and_bytes() {
     check_overflow(TransportConfig { max_peer_queue_len: 20, ..config() }, 100_000).await;
     let max_frame_body_bytes = 100_000;
     let by_bytes = TransportConfig { max_frame_body_bytes, max_peer_queue_bytes: 250_000, ..config() };
@@ -199,7 +199,7 @@ async fn a_frame_above_the_limit_is_refused_before_it_is_sent() {
 }
 
 #[tokio::test]
-async fn a_write_that_stands_still_ends_the_connection() {
+async fn a_stalled_write_closes_the_connection() {
     let mut one = Node::new(identity(1), TransportConfig { write_timeout_ms: 20, ..config() });
     let listener = TcpListener::bind("127.0.0.1:0").await.expect("a free port");
     let link = one.link(2, listener.local_addr().expect("bound").to_string());
@@ -214,7 +214,7 @@ async fn a_write_that_stands_still_ends_the_connection() {
             Err(_) => {}
         }
     };
-    assert_eq!(reason, "writing took longer than 20 ms");
+    assert_eq!(reason, "timed out after 20 ms while writing");
     one.stopped().await;
 }
 
@@ -240,7 +240,7 @@ async fn a_link_ends_with_its_handle_and_with_its_node() {
 /// A peer that hangs must not delay messages to other peers. For this reason, the link to each peer has its own task and queue. Known bugs R09 and R33.
 #[tokio::test]
 async fn a_peer_that_hangs_holds_up_no_other() {
-    // The hanging connection must outlast the test, even on a slow machine.
+    // The hanging connection must outlast the test, even on a slow host.
     let patient =
         TransportConfig { write_timeout_ms: 600_000, unacknowledged_timeout_ms: 600_000, ..config() };
     let mut one = Node::new(identity(1), patient);
@@ -293,13 +293,13 @@ async fn an_event_waits_for_a_full_inbox() {
 }
 
 #[tokio::test]
-async fn an_api_port_that_is_dialled_is_called_one() {
+async fn dialling_an_http_port_gives_a_clear_error() {
     let one = Node::new(identity(1), config());
     let listener = TcpListener::bind("127.0.0.1:0").await.expect("a free port");
     let link = one.link(2, listener.local_addr().expect("bound").to_string());
     let (mut stream, _) = listener.accept().await.expect("the link comes");
     let said = b"HTTP/1.1 400 Bad Request\r\nconnection: close\r\ncontent-length: 0\r\n\r\n";
     tokio::io::AsyncWriteExt::write_all(&mut stream, said).await.expect("the link reads");
-    failed_with(&link, "name the peer port of the node, not its API port").await;
+    failed_with(&link, "use the node's peer port, not its API port").await;
     one.stopped().await;
 }

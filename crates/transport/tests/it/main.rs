@@ -1,4 +1,4 @@
-//! The tests of the transport: frames and handshakes byte by byte, links and listeners over real sockets of this machine.
+//! The tests of the transport: frames and handshakes byte by byte, links and listeners over real sockets of this host.
 
 mod frame;
 mod golden;

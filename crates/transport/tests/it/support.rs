@@ -81,7 +81,7 @@ impl Node {
             bootstrap: Arc::new(SharedBootstrap::new(Bootstrap::member(ClusterRecord::joined(
                 identity.cluster,
             )))),
-            is_behind: Arc::new(|| false),
+            is_rolled_back: Arc::new(|| false),
             config,
             tls: None,
             start: Arc::new(|| START),
@@ -242,24 +242,24 @@ pub(crate) fn hello(from: Identity, to: u64) -> Hello {
         max_version: MAX_WIRE_VERSION,
         from,
         start: START,
-        behind: false,
+        rolled_back: false,
         probe: None,
         to: NodeId::new(to),
         lane: Lane::Messages,
     }
 }
 
-/// Connects to a listener over a plain socket, sends `hello`, and returns the socket and the answer.
+/// Connects to a listener over a plain socket, sends `hello`, and returns the socket and the response.
 pub(crate) async fn call(address: SocketAddr, hello: &Hello) -> (TcpStream, HandshakeResponse) {
-    let mut stream = TcpStream::connect(address).await.expect("somebody listens");
+    let mut stream = TcpStream::connect(address).await.expect("the listener is up");
     stream.write_all(&hello.encode()).await.expect("the listener reads");
     let mut bytes = Vec::new();
     let response = soon(async {
         loop {
             assert_ne!(
-                stream.read_buf(&mut bytes).await.expect("the listener answers"),
+                stream.read_buf(&mut bytes).await.expect("the listener responds"),
                 0,
-                "closed without an answer"
+                "closed without a response"
             );
             if let Ok(response) = HandshakeResponse::decode(&bytes) {
                 return response;
@@ -270,7 +270,7 @@ pub(crate) async fn call(address: SocketAddr, hello: &Hello) -> (TcpStream, Hand
     (stream, response)
 }
 
-/// Accepts one connection on a plain socket and answers its handshake with the given identity.
+/// Accepts one connection on a plain socket and responds to its handshake with the given identity.
 pub(crate) async fn response(listener: &TcpListener, who: Identity) -> TcpStream {
     let (mut stream, _) = soon(listener.accept()).await.expect("a caller comes");
     let mut bytes = Vec::new();
@@ -281,7 +281,7 @@ pub(crate) async fn response(listener: &TcpListener, who: Identity) -> TcpStream
             "closed without a hello"
         );
     }
-    let storage = StorageIdentity { incarnation: who.incarnation, start: START, behind: false };
+    let storage = StorageIdentity { incarnation: who.incarnation, start: START, rolled_back: false };
     let ack = HandshakeAck { version: MAX_WIRE_VERSION, node: who.node, storage };
     stream.write_all(&HandshakeResponse::Accepted(ack).encode()).await.expect("the caller reads");
     stream

@@ -1,4 +1,4 @@
-//! Tests of the applier: the order of entries, the answers to callers, and the state hash.
+//! Tests of the applier: the order of entries, the responses to callers, and the state hash.
 
 use std::io;
 
@@ -117,7 +117,7 @@ fn commands_are_applied_in_order_and_everything_else_is_skipped() {
 }
 
 #[test]
-fn a_request_id_is_told_to_the_state_machine_only_if_a_caller_gave_it() {
+fn the_state_machine_sees_only_request_ids_from_callers() {
     let mut applier = fresh();
     let key = CommandEnvelope {
         actor: Some("ann".into()),
@@ -149,7 +149,7 @@ fn a_request_id_is_told_to_the_state_machine_only_if_a_caller_gave_it() {
 }
 
 #[test]
-fn a_session_that_a_local_proposal_misses_is_reported() {
+fn an_unknown_session_of_a_local_proposal_is_reported() {
     let mut applier = fresh();
     let id = RequestId::Session { session: 5, sequence: 1, acknowledged: 0 };
     let missing =
@@ -162,7 +162,7 @@ fn a_session_that_a_local_proposal_misses_is_reported() {
     let Input::Applied { unknown_sessions, forwarded, .. } = applied.report else {
         panic!("the report is what was applied");
     };
-    assert_eq!(unknown_sessions, [5], "of the local one only: the peer sees its own answer");
+    assert_eq!(unknown_sessions, [5], "of the local one only: the peer sees its own response");
     assert_eq!(forwarded, [(Ticket(1), Err(ProposeError::SessionUnknown))]);
     assert_eq!(applied.responses[0].outcome, Err(ProposeError::SessionUnknown));
 }
@@ -173,11 +173,14 @@ fn a_batch_out_of_order_stops_the_node() {
     let cases: Vec<(&str, ApplyBatch)> = vec![
         ("a gap", ApplyBatch { entries: vec![add(1, 3, 0, 1)], waiters: vec![] }),
         ("a repetition", ApplyBatch { entries: vec![add(1, 1, 0, 1)], waiters: vec![] }),
-        ("time that falls", ApplyBatch { entries: vec![add(1, 2, 99, 1)], waiters: vec![] }),
-        ("a term that falls", ApplyBatch { entries: vec![add(0, 2, 100, 1)], waiters: vec![] }),
-        ("a stranger", ApplyBatch { entries: vec![add(1, 2, 100, 1)], waiters: vec![waiting(9, 9, false)] }),
+        ("a decreasing timestamp", ApplyBatch { entries: vec![add(1, 2, 99, 1)], waiters: vec![] }),
+        ("a decreasing term", ApplyBatch { entries: vec![add(0, 2, 100, 1)], waiters: vec![] }),
         (
-            "somebody who waits for a no-op",
+            "a non-member",
+            ApplyBatch { entries: vec![add(1, 2, 100, 1)], waiters: vec![waiting(9, 9, false)] },
+        ),
+        (
+            "a waiter for a no-op",
             ApplyBatch {
                 entries: vec![entry(1, 2, 100, Payload::Noop)],
                 waiters: vec![waiting(2, 2, false)],
@@ -199,7 +202,7 @@ fn a_batch_out_of_order_stops_the_node() {
 }
 
 #[test]
-fn the_state_hash_tells_other_replies_and_other_places() {
+fn the_state_hash_covers_replies_and_indices() {
     let hash = |entries: Vec<Entry>| {
         let mut applier = fresh();
         applier.apply(ApplyBatch { entries, waiters: vec![] });
@@ -244,7 +247,7 @@ impl<const BINARY: usize> StateMachine for Worded<BINARY> {
 }
 
 /// Applies four commands that fail to decode: one in a session, its retry, one with a request key, and one without a request id. Returns the state
-/// hash, the snapshot and the answers.
+/// hash, the snapshot and the responses.
 fn refusals_of<const BINARY: usize>() -> (u64, Vec<u8>, Vec<ProposeResult>) {
     let mut applier = Applier::new(Worded::<BINARY>, Level::FIRST, SessionLimits::default());
     let open = CommandEnvelope {
@@ -275,7 +278,7 @@ fn refusals_of<const BINARY: usize>() -> (u64, Vec<u8>, Vec<ProposeResult>) {
 /// During a rolling upgrade two binaries run in one cluster. If they word a refusal differently, their states are still equal, and no node may be
 /// stopped.
 #[test]
-fn two_binaries_that_word_a_refusal_differently_hold_the_same_state() {
+fn error_messages_do_not_affect_the_state() {
     let (hash, bytes, responses) = refusals_of::<1>();
     let (other_hash, other_bytes, other_answers) = refusals_of::<2>();
     assert_eq!(hash, other_hash, "the running hash mixes the kind of a refusal, not its words");
@@ -285,12 +288,12 @@ fn two_binaries_that_word_a_refusal_differently_hold_the_same_state() {
     assert_eq!(
         (responses, other_answers),
         (highest_seen(1), highest_seen(2)),
-        "each answers in its own words, also again"
+        "each binary uses its own error message, also on a retry"
     );
 }
 
 #[test]
-fn batches_of_any_size_come_to_the_same() {
+fn batch_boundaries_do_not_affect_the_state() {
     let entries: Vec<Entry> = (1..=20).map(|index| add(1, index, index, index)).collect();
     let mut whole = fresh();
     whole.apply(ApplyBatch { entries: entries.clone(), waiters: vec![] });

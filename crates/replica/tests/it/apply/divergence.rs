@@ -21,7 +21,7 @@ fn apply_commands(driver: &mut SingleNode, voters: u64, first_ticket: u64, len: 
     }
 }
 
-/// The state marks that were sent to node 2 since the last call, one list for each message.
+/// The checksums that were sent to node 2 since the last call, one list for each message.
 fn sent_marks(driver: &mut SingleNode) -> Vec<Vec<StateChecksum>> {
     let checksums = std::mem::take(&mut driver.sent).into_iter().filter_map(|(to, message)| match message {
         PeerMessage::StateChecksums { checksums } if to == NodeId::new(2) => Some(checksums),
@@ -30,7 +30,7 @@ fn sent_marks(driver: &mut SingleNode) -> Vec<Vec<StateChecksum>> {
     checksums.collect()
 }
 
-/// Returns the leader of a cluster with `voters` voters, and the first two state marks (state hashes at an index) that it has sent to node 2.
+/// Returns the leader of a cluster with `voters` voters, and the first two checksums that it has sent to node 2.
 fn leader_with_two_marks(voters: u64) -> (SingleNode, Vec<StateChecksum>) {
     let mut driver = SingleNode::leader_of(voters, |_| {});
     apply_commands(&mut driver, voters, 0, 2 * CHECKSUM_INTERVAL);
@@ -61,7 +61,7 @@ fn check(voters: u64, said: &[(u64, u64, bool)], expected: &[(u64, &[u64], bool)
 }
 
 #[test]
-fn state_marks_are_sent_at_most_once_in_a_tick_and_none_is_lost() {
+fn checksums_are_sent_at_most_once_per_tick_and_none_is_lost() {
     let indices = |driver: &mut SingleNode| -> Vec<Vec<u64>> {
         sent_marks(driver)
             .iter()
@@ -70,21 +70,21 @@ fn state_marks_are_sent_at_most_once_in_a_tick_and_none_is_lost() {
     };
     let mut driver = SingleNode::leader_of(3, |_| {});
     apply_commands(&mut driver, 3, 0, 3 * CHECKSUM_INTERVAL);
-    assert_eq!(indices(&mut driver), [[64]], "the first mark does not wait");
+    assert_eq!(indices(&mut driver), [[64]], "the first checksum does not wait");
     driver.tick(1);
     assert_eq!(indices(&mut driver), [[128, 192]]);
     driver.tick(1);
     apply_commands(&mut driver, 3, 1_000, CHECKSUM_INTERVAL);
-    assert_eq!(indices(&mut driver), [[256]], "a turn without marks sends nothing, and delays nothing");
+    assert_eq!(indices(&mut driver), [[256]], "a turn without checksums sends nothing, and delays nothing");
 }
 
 #[test]
-fn who_agrees_with_all_is_left_alone() {
+fn matching_checksums_report_nothing() {
     check(3, &[(2, 64, true), (3, 64, true), (2, 128, true), (3, 128, true)], &[]);
 }
 
 #[test]
-fn who_differs_from_a_quorum_that_agrees_is_outvoted() {
+fn a_node_that_differs_from_a_quorum_is_outvoted() {
     check(3, &[(2, 64, false), (3, 64, false)], &[(64, &[2], false), (64, &[2, 3], true)]);
     check(
         5,
@@ -96,7 +96,7 @@ fn who_differs_from_a_quorum_that_agrees_is_outvoted() {
 /// One message reveals state hash mismatches at indices 64 and 128. Only at index 128 does a quorum agree on a hash that differs from this node's
 /// hash. The node must report index 128.
 #[test]
-fn a_verdict_is_told_before_other_differences() {
+fn being_outvoted_is_reported_before_other_mismatches() {
     let (mut driver, _) = leader_with_two_marks(3);
     driver.turn(vec![heard(2, 128, 1)]);
     driver.diverged.clear();
@@ -109,20 +109,20 @@ fn a_verdict_is_told_before_other_differences() {
 }
 
 #[test]
-fn where_no_quorum_agrees_the_difference_is_told_once_for_each_index() {
+fn without_a_quorum_a_mismatch_is_reported_once_per_index() {
     check(3, &[(2, 64, false), (2, 64, false), (3, 64, true)], &[(64, &[2], false)]);
     check(2, &[(2, 64, false), (2, 128, false)], &[(64, &[2], false), (128, &[2], false)]);
 }
 
 #[test]
-fn notes_of_other_indices_and_of_strangers_are_compared_with_nothing() {
+fn checksums_of_other_indices_and_of_non_members_are_ignored() {
     check(3, &[(2, 192, false), (3, 192, false), (9, 64, false), (8, 64, false), (7, 64, false)], &[]);
 }
 
 /// A peer that is ahead sends state hashes for log indices that this node has not applied yet. The node keeps these hashes until it can compare them.
 /// A flood of hashes for much later indices does not evict them.
 #[test]
-fn a_node_that_is_behind_is_compared_when_it_gets_there() {
+fn a_lagging_node_is_compared_once_it_reaches_the_index() {
     let (mut driver, _) = leader_with_two_marks(3);
     for peer in [2, 3] {
         driver.turn(vec![heard(peer, 192, 1), heard(peer, 64 * 2_000_000, 1)]);
@@ -133,9 +133,9 @@ fn a_node_that_is_behind_is_compared_when_it_gets_there() {
     assert_eq!(driver.diverged, [(Index(192), vec![NodeId::new(2), NodeId::new(3)], true)]);
 }
 
-/// A peer that was down has missed this node's hashes. Without an answer it would serve its wrong state until the next mark.
+/// A peer that was down has missed this node's hashes. Without a response it would serve its wrong state until the next checksum.
 #[test]
-fn a_peer_with_another_hash_is_told_so_once() {
+fn a_peer_with_a_different_checksum_is_notified_once() {
     let (mut driver, checksums) = leader_with_two_marks(3);
     driver.turn(vec![heard(2, 64, checksums[0].hash)]);
     assert!(sent_marks(&mut driver).is_empty());

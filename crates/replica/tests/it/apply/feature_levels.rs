@@ -1,4 +1,4 @@
-//! The feature level in the applier: it is replicated, never falls, is part of the snapshot, and stops a binary that does not understand it.
+//! The feature level in the applier: it is replicated, never decreases, is part of the snapshot, and stops a binary that does not understand it.
 
 use std::io;
 
@@ -81,24 +81,24 @@ fn after(max_level: Level, commands: &[CommandEnvelope]) -> (Applier<Release>, A
     (applier, applied)
 }
 
-/// Decodes the feature level from the reply to each command. `None` for an answer without a level.
+/// Decodes the feature level from the reply to each command. `None` for a response without a level.
 fn levels(applied: &ApplyResult) -> Vec<Option<u64>> {
     let level = |reply: &Bytes| reply[..].try_into().map(u64::from_le_bytes).ok();
     applied.responses.iter().map(|respond| respond.outcome.as_ref().ok().and_then(level)).collect()
 }
 
 #[test]
-fn a_command_sees_the_level_of_its_place_in_the_log_and_no_other() {
+fn a_command_sees_the_feature_level_at_its_index() {
     let commands = [command(), raise(1, 2), command(), raise(2, 1), command(), raise(1, 3), command()];
     let (applier, applied) = after(level(9, 9), &commands);
     assert_eq!(levels(&applied), [Some(1), None, Some(2), None, Some(2), None, Some(3)]);
-    assert_eq!((applier.level(), applied.too_new), (level(2, 3), None), "neither of both falls");
+    assert_eq!((applier.level(), applied.too_new), (level(2, 3), None), "neither part decreases");
     let Input::Applied { level: highest_seen, .. } = applied.report else { panic!("a report") };
     assert_eq!(highest_seen, level(2, 3));
 }
 
 #[test]
-fn what_is_no_level_is_refused_and_changes_nothing() {
+fn an_invalid_feature_level_is_rejected() {
     let (applier, applied) =
         after(level(9, 9), &[raise_to(&[]), raise_to(&[2, 0]), raise_to(&[2, 0, 0, 0, 0])]);
     assert_eq!(applier.level(), Level::FIRST);
@@ -108,13 +108,13 @@ fn what_is_no_level_is_refused_and_changes_nothing() {
 
 /// The applier must stop at a feature level that it does not understand, or members could apply a command differently during an upgrade. Known bug T60.
 #[test]
-fn a_binary_that_does_not_understand_the_level_applies_nothing_behind_it() {
+fn applying_stops_at_an_unsupported_feature_level() {
     for (newer, understood) in [(level(1, 2), level(2, 1)), (level(2, 1), level(1, 2))] {
         let raised = raise(newer.engine, newer.machine);
         let (applier, applied) = after(understood, &[command(), raised, command(), command()]);
         assert_eq!(applied.too_new, Some(LevelTooNew { level: newer, max_level: understood }));
         assert_eq!(applier.applied(), EntryId::new(1, 3), "up to the entry that raised it");
-        assert_eq!(levels(&applied), [Some(1), None], "no command behind it is answered");
+        assert_eq!(levels(&applied), [Some(1), None], "no later command gets a response");
     }
 }
 

@@ -65,7 +65,7 @@ fn says(effects: &[Effect], fact: &RaftEvent) -> bool {
 }
 
 #[test]
-fn a_node_whose_disk_is_full_refuses_at_once_and_goes_on_when_there_is_room() {
+fn a_full_disk_rejects_proposals_until_space_is_freed() {
     let mut node = Node::new();
     let from = node.take_entry();
     let effects = node.turn(vec![Input::DiskFull { from }]);
@@ -93,14 +93,14 @@ fn a_node_whose_disk_is_full_refuses_at_once_and_goes_on_when_there_is_room() {
 /// Regression test: the log was compacted up to a snapshot whose installation had failed. The installation failed because an earlier queued write
 /// found the disk full. Found by the simulator (seed 1795420000000238), with two hundred queued writes.
 #[test]
-fn a_full_disk_cuts_nothing_behind_a_snapshot_that_is_not_installed() {
+fn a_full_disk_does_not_compact_up_to_an_uninstalled_snapshot() {
     let mut node = Node::new();
     let from = node.take_entry();
     let last = EntryId::new(1, 50);
     node.turn(vec![raft(PEER, 1, Message::SnapshotOffer { last })]);
     let effects = node.turn(vec![chunk(PEER, last, 0), stored(last, 1, 1)]);
     let installs = |write: &Write| write.install.as_ref().is_some_and(|meta| meta.last == last);
-    assert!(writes(&effects).any(installs), "the write that installs it is handed out");
+    assert!(writes(&effects).any(installs), "the write that installs it is issued");
     let effects = node.turn(vec![Input::DiskFull { from }]);
     assert!(says(&effects, &RaftEvent::WritesPaused));
     assert!(!effects.iter().any(|effect| matches!(effect, Effect::Compact { .. })), "{effects:?}");
@@ -122,7 +122,7 @@ fn proposals_that_wait_for_a_leader_are_refused_when_the_disk_becomes_full() {
 /// A node with a full disk cannot store new entries. The node refuses a read at once if the read index is beyond the last entry on its disk.
 /// Otherwise the node serves the read.
 #[test]
-fn a_read_that_must_see_what_a_full_disk_did_not_take_is_refused_at_once() {
+fn a_read_that_needs_entries_dropped_by_a_full_disk_fails_fast() {
     let mut node = Node::new();
     let from = node.take_entry();
     node.turn(vec![Input::DiskFull { from }]);

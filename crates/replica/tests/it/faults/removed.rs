@@ -1,4 +1,4 @@
-//! Tests of a node that was removed from the cluster. No leader will ever answer this node, so calls to it must fail at once, not after a timeout.
+//! Tests of a node that was removed from the cluster. No leader will ever respond to this node, so calls to it must fail at once, not after a timeout.
 
 use quorate_raft::config::Config;
 use quorate_raft::entry::Membership;

@@ -7,10 +7,10 @@ use quorate_replica::wire::PeerMessage;
 
 use crate::support::single_node::{PEER, SingleNode, raft};
 
-/// The node raises its start number only after it has durably marked itself as behind. Otherwise, after a crash between the two steps, the peers
+/// The node raises its start number only after it has durably recorded the rollback. Otherwise, after a crash between the two steps, the peers
 /// would treat the older copy of the data directory as up to date.
 #[test]
-fn an_older_copy_takes_a_higher_number_once_it_is_durably_behind() {
+fn a_rolled_back_node_raises_its_start_number_once_the_rollback_is_durable() {
     let mut driver = SingleNode::new(3, |_| {});
     driver.turn(vec![Input::StaleStart { peer: PEER, known: 6 }]);
     assert!(driver.replica.raft().is_rolled_back() && driver.starts.is_empty());
@@ -19,7 +19,7 @@ fn an_older_copy_takes_a_higher_number_once_it_is_durably_behind() {
 }
 
 #[test]
-fn a_process_stops_when_a_peer_that_accepted_it_knows_a_newer_one() {
+fn a_process_stops_when_a_peer_that_accepted_it_has_seen_a_newer_start() {
     let mut driver = SingleNode::new(3, |_| {});
     let refused = || vec![Input::StaleStart { peer: PEER, known: 6 }];
     driver.turn(vec![
@@ -32,7 +32,7 @@ fn a_process_stops_when_a_peer_that_accepted_it_knows_a_newer_one() {
 }
 
 #[test]
-fn a_refusal_that_was_overtaken_by_a_connection_changes_nothing() {
+fn a_stale_rejection_after_a_successful_handshake_is_ignored() {
     let mut driver = SingleNode::new(3, |_| {});
     driver.turn(vec![Input::Connected { peer: PEER, start: 7 }, Input::StaleStart { peer: PEER, known: 6 }]);
     assert!(!driver.replica.raft().is_rolled_back() && driver.starts.is_empty());
@@ -41,9 +41,9 @@ fn a_refusal_that_was_overtaken_by_a_connection_changes_nothing() {
 /// A node runs on an older copy of its data directory, so its start number is too low and a peer refuses its connection. The node marks itself as
 /// behind, and catches up with the leader. The start number is still too low, so the peer refuses the node again.
 ///
-/// Now the node must raise its start number. If the node only marked itself as behind again, this cycle could repeat forever.
+/// Now the node must raise its start number. If the node only recorded the rollback again, this cycle could repeat forever.
 #[test]
-fn a_node_that_has_caught_up_between_two_refusals_takes_a_higher_number() {
+fn a_node_that_catches_up_between_two_rejections_raises_its_start_number() {
     let mut driver = SingleNode::follower(|_| {});
     let third = NodeId::new(3);
     driver.turn(vec![Input::StaleStart { peer: third, known: 6 }]);

@@ -1,5 +1,5 @@
-//! Three replicas with lost and repeated messages, isolated nodes and crashes. Each call is answered once, each command is applied at most once,
-//! and reads and proposals are linearizable. The checks are in `harness.rs`.
+//! Three replicas with lost and repeated messages, isolated nodes and crashes. Each call completes once, each command is applied at most once,
+//! and reads and proposals are linearizable. The checks are in `support/cluster.rs`.
 
 use quorate_raft::types::NodeId;
 use quorate_replica::input::{Input, Ticket};
@@ -26,26 +26,26 @@ fn check(seeds: std::ops::Range<u64>, faults: &Faults, load_percent: u64, met: &
 }
 
 #[test]
-fn without_faults_everything_is_answered() {
+fn without_faults_every_request_succeeds() {
     let mut cluster = Cluster::new(1, Faults::none());
     cluster.run(500, 0);
     cluster.run(2_000, 100);
     cluster.settle();
     let counts = &cluster.clients.counts;
-    assert_eq!(counts.keys().copied().collect::<Vec<_>>(), ["proposals answered", "reads served"]);
-    assert!(counts["proposals answered"] >= 2_000);
+    assert_eq!(counts.keys().copied().collect::<Vec<_>>(), ["proposals succeeded", "reads served"]);
+    assert!(counts["proposals succeeded"] >= 2_000);
 }
 
 /// Lost messages are sent again, and duplicate messages change nothing. Known bugs R32 and R67.
 #[test]
-fn loss_and_repetition_neither_lose_nor_double_a_proposal() {
+fn lost_and_duplicated_messages_preserve_exactly_once() {
     let faults = Faults { loss_percent: 10, repeat_percent: 20, max_delay_ms: 10, ..Faults::none() };
-    check(0..6, &faults, 80, &["proposals answered", "reads served"]);
+    check(0..6, &faults, 80, &["proposals succeeded", "reads served"]);
 }
 
 /// Proposals and reads stay linearizable when a leader is isolated and loses its leadership. Known bugs R40, R41 and T49.
 #[test]
-fn a_change_of_leader_neither_loses_nor_doubles_a_proposal_nor_serves_an_old_read() {
+fn leader_changes_preserve_exactly_once_and_linearizability() {
     let faults = Faults {
         loss_percent: 2,
         repeat_percent: 5,
@@ -55,12 +55,12 @@ fn a_change_of_leader_neither_loses_nor_doubles_a_proposal_nor_serves_an_old_rea
         cut_permille: 4,
         ..Faults::none()
     };
-    check(100..110, &faults, 80, &["proposals answered", "reads served"]);
+    check(100..110, &faults, 80, &["proposals succeeded", "reads served"]);
 }
 
 /// Proposals and reads stay linearizable when nodes crash and restart from their disks, with an empty state machine. Known bugs R42, R65, R69 and T55.
 #[test]
-fn a_restart_neither_loses_nor_doubles_a_proposal_nor_serves_an_old_read() {
+fn restarts_preserve_exactly_once_and_linearizability() {
     let faults = Faults {
         loss_percent: 2,
         repeat_percent: 10,
@@ -71,11 +71,11 @@ fn a_restart_neither_loses_nor_doubles_a_proposal_nor_serves_an_old_read() {
         crash_permille: 4,
         ..Faults::none()
     };
-    check(200..210, &faults, 80, &["proposals answered", "reads served", "asked again"]);
+    check(200..210, &faults, 80, &["proposals succeeded", "reads served", "asked again"]);
 }
 
 #[test]
-fn full_queues_refuse_and_everything_else_is_answered() {
+fn full_queues_reject_requests_and_all_others_complete() {
     let faults = Faults {
         loss_percent: 5,
         repeat_percent: 5,
@@ -87,12 +87,12 @@ fn full_queues_refuse_and_everything_else_is_answered() {
         small: true,
         ..Faults::none()
     };
-    let met = ["proposals answered", "reads served", "overloaded", "entries read back"];
+    let met = ["proposals succeeded", "reads served", "overloaded", "entries read back"];
     check(300..308, &faults, 100, &met);
 }
 
 #[test]
-fn proposals_that_run_out_of_time_say_what_they_know() {
+fn timeouts_report_whether_the_proposal_may_have_been_applied() {
     let faults = Faults {
         loss_percent: 20,
         max_delay_ms: 30,
@@ -101,20 +101,20 @@ fn proposals_that_run_out_of_time_say_what_they_know() {
         proposal_timeout_ticks: 100,
         ..Faults::none()
     };
-    check(400..406, &faults, 80, &["proposals answered", "timed out", "no leader", "reads refused"]);
+    check(400..406, &faults, 80, &["proposals succeeded", "timed out", "no leader", "reads refused"]);
 }
 
 /// With a small session table, new sessions close old ones all the time. Requests of closed sessions are refused and never applied twice.
 #[test]
-fn forgotten_sessions_never_double_a_proposal() {
+fn expired_sessions_never_apply_a_proposal_twice() {
     let limits = SessionLimits { max_sessions_len: 2, ..SessionLimits::default() };
     let faults = Faults { max_delay_ms: 3, limits, ..Faults::none() };
-    check(500..503, &faults, 60, &["proposals answered", "session unknown"]);
+    check(500..503, &faults, 60, &["proposals succeeded", "session unknown"]);
 }
 
 /// The cluster has closed the node's own session. One proposal has an unknown outcome, and the next one uses a new session.
 #[test]
-fn a_forgotten_session_is_replaced() {
+fn an_expired_node_session_is_replaced() {
     let limits = SessionLimits { max_sessions_len: 4, ..SessionLimits::default() };
     for at_leader in [true, false] {
         let mut cluster = Cluster::new(3, Faults { limits: limits.clone(), ..Faults::none() });
@@ -127,17 +127,17 @@ fn a_forgotten_session_is_replaced() {
             cluster.nodes[leader].inputs.push(open_session(session));
         }
         cluster.run(100, 0);
-        assert_eq!(cluster.clients.counted("proposals answered"), 1);
+        assert_eq!(cluster.clients.counted("proposals succeeded"), 1);
         cluster.clients.propose(&mut cluster.nodes[at], false);
         cluster.run(100, 0);
         assert_eq!(cluster.clients.counted("session unknown"), 1);
         cluster.clients.propose(&mut cluster.nodes[at], false);
         cluster.run(100, 0);
-        assert_eq!(cluster.clients.counted("proposals answered"), 2, "leader: {at_leader}");
+        assert_eq!(cluster.clients.counted("proposals succeeded"), 2, "leader: {at_leader}");
     }
 }
 
-/// A forwarded command that opens a session. Its sender does not wait for the answer.
+/// A forwarded command that opens a session. Its sender does not wait for the response.
 fn open_session(session: u128) -> Input {
     let command = CommandEnvelope {
         kind: CommandKind::OpenSession,
@@ -149,14 +149,14 @@ fn open_session(session: u128) -> Input {
     Input::Received { from: NodeId::new(1), message: PeerMessage::Forward { proposals } }
 }
 
-/// Whether `message` is a `ForwardResponses` with an answer that matches `is_wanted`.
+/// Whether `message` is a `ForwardResponses` with a response that matches `is_wanted`.
 fn responses(message: &PeerMessage, is_wanted: fn(&ForwardResponse) -> bool) -> bool {
     matches!(message, PeerMessage::ForwardResponses { responses } if responses.iter().any(|(_, respond)| is_wanted(respond)))
 }
 
-/// A follower forwards a proposal or a read to the leader. If the request or its answer is lost, the follower sends the request again. Known bug R32.
+/// A follower forwards a proposal or a read to the leader. If the request or its response is lost, the follower sends the request again. Known bug R32.
 #[test]
-fn a_lost_forward_or_answer_is_made_good_by_sending_again() {
+fn lost_forwards_and_responses_are_retransmitted() {
     for lose in [
         (|message| matches!(message, PeerMessage::Forward { .. })) as fn(&PeerMessage) -> bool,
         |message| matches!(message, PeerMessage::ForwardRead { .. }),
@@ -174,20 +174,20 @@ fn a_lost_forward_or_answer_is_made_good_by_sending_again() {
         cluster.clients.read(&mut cluster.nodes[follower]);
         cluster.run(100, 0);
         let response = |cluster: &Cluster| {
-            cluster.clients.counted("proposals answered") + cluster.clients.counted("reads served")
+            cluster.clients.counted("proposals succeeded") + cluster.clients.counted("reads served")
         };
         assert_eq!(response(&cluster), 2, "one of both was lost");
         cluster.faults.lose = |_| false;
         cluster.run(200, 0);
-        assert_eq!(response(&cluster), 3, "both are answered long before their time is over");
+        assert_eq!(response(&cluster), 3, "both complete long before their timeout");
         cluster.settle();
     }
 }
 
 /// A new leader overwrites the uncommitted entries of the old leader. The proposals in these entries are retried with the same request ids, and are
-/// answered before they time out. Known bugs R67 and T49.
+/// complete before they time out. Known bugs R67 and T49.
 #[test]
-fn proposals_whose_entries_were_replaced_are_made_again() {
+fn proposals_whose_entries_were_overwritten_are_retried() {
     for seed in 0..5 {
         let mut cluster = Cluster::new(seed, Faults { proposal_timeout_ticks: 5_000, ..Faults::none() });
         cluster.run(500, 0);
@@ -196,7 +196,7 @@ fn proposals_whose_entries_were_replaced_are_made_again() {
             cluster.clients.propose(&mut cluster.nodes[old], false);
         }
         cluster.run(50, 0);
-        assert_eq!(cluster.clients.counted("proposals answered"), 10);
+        assert_eq!(cluster.clients.counted("proposals succeeded"), 10);
         // The old leader is isolated and appends ten more entries. A follower sends its proposals to the old leader, and then to the new one.
         cluster.cut = Some((cluster.nodes[old].id, cluster.now_ms + 600));
         for _ in 0..10 {
@@ -205,10 +205,10 @@ fn proposals_whose_entries_were_replaced_are_made_again() {
             cluster.clients.propose(&mut cluster.nodes[(old + 1) % 3], false);
         }
         cluster.run(590, 0);
-        assert_eq!(cluster.clients.counted("proposals answered"), 20, "the majority serves");
-        assert_eq!(cluster.clients.counted("reads served"), 0, "who is cut off serves no read (R35)");
+        assert_eq!(cluster.clients.counted("proposals succeeded"), 20, "the majority serves");
+        assert_eq!(cluster.clients.counted("reads served"), 0, "an isolated node serves no read (R35)");
         cluster.run(400, 0);
-        assert_eq!(cluster.clients.counted("proposals answered"), 30, "all are answered, seed {seed}");
+        assert_eq!(cluster.clients.counted("proposals succeeded"), 30, "all complete, seed {seed}");
         assert_eq!(cluster.clients.counted("reads served"), 10);
         let retried: u64 =
             cluster.nodes.iter().map(|node| node.replica.status().metrics.proposals_retried).sum();
@@ -232,7 +232,7 @@ fn forwarded_proposals_follow_the_leadership() {
         cluster.clients.read(&mut cluster.nodes[follower]);
     }
     cluster.run(800, 0);
-    assert_eq!(cluster.clients.counted("proposals answered"), 11);
+    assert_eq!(cluster.clients.counted("proposals succeeded"), 11);
     assert_eq!(cluster.clients.counted("reads served"), 10);
     cluster.settle();
 }

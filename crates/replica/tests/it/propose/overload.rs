@@ -16,7 +16,7 @@ use crate::support::single_node::{ME, PEER, SingleNode, heartbeat, key, propose,
 
 /// An overloaded leader refuses a local proposal in the same turn, and does not keep the proposal as pending.
 #[test]
-fn a_leader_without_room_refuses_its_own_callers_at_once() {
+fn an_overloaded_leader_rejects_local_proposals_immediately() {
     let stored = Stored::bootstrap(Membership::from_voters([ME]));
     let protocol = Raft::new(Config { max_uncommitted_bytes: 200, ..Config::new(ME) }, stored);
     let mut replica = Replica::new(ReplicaConfig::new(77, 1), protocol);
@@ -44,9 +44,9 @@ fn a_leader_without_room_refuses_its_own_callers_at_once() {
     assert_eq!(refused.len() + pending_len, 20, "those that got a place in the log wait for it");
 }
 
-/// After the leader has answered `Overloaded`, a follower refuses new proposals at once for a short time, instead of filling its queue with them.
+/// After the leader has responded `Overloaded`, a follower refuses new proposals at once for a short time, instead of filling its queue with them.
 #[test]
-fn a_leader_without_room_is_passed_on_to_callers_at_once() {
+fn a_follower_rejects_new_proposals_while_the_leader_is_overloaded() {
     let mut driver = SingleNode::follower(|config| config.retry_delay_ticks = 20);
     driver.turn(vec![propose(1, key(), 5, false)]);
     let sent = driver.forwarded();
@@ -54,13 +54,13 @@ fn a_leader_without_room_is_passed_on_to_callers_at_once() {
     assert_eq!(driver.outcomes(), [(2, Err(ProposeError::Overloaded))]);
     driver.tick(20);
     driver.turn(vec![propose(3, key(), 7, false)]);
-    assert_eq!(driver.outcomes(), [], "it may have room by now");
+    assert_eq!(driver.outcomes(), [], "it may have recovered by now");
 }
 
-/// After a proposal has been sent to the leader, it may be in the log. So the follower never reports it as not accepted, even if the leader answers
+/// After a proposal has been sent to the leader, it may be in the log. So the follower never reports it as not accepted, even if the leader responds
 /// `Overloaded`. The follower retries with growing pauses, so that the retries do not keep the leader overloaded.
 #[test]
-fn what_was_refused_for_want_of_room_is_sent_again_ever_more_rarely() {
+fn retries_to_an_overloaded_leader_back_off_exponentially() {
     let mut driver = SingleNode::follower(|config| config.retry_delay_ticks = 10);
     driver.turn(vec![propose(1, key(), 5, false)]);
     let ticket = driver.forwarded()[0].1;

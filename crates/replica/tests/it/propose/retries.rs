@@ -1,4 +1,4 @@
-//! Proposals at one replica: which are accepted, how they get to the leader, and how they are answered.
+//! Proposals at one replica: which are accepted, how they get to the leader, and how they complete.
 
 use bytes::Bytes;
 use quorate_raft::config::Config;
@@ -20,7 +20,7 @@ use crate::support::single_node::{
 };
 
 #[test]
-fn what_can_never_be_applied_is_refused_at_once() {
+fn invalid_proposals_are_rejected_immediately() {
     let mut driver = SingleNode::follower(|config| config.max_command_bytes = 8);
     let long = CommandEnvelope { body: Bytes::from_static(b"123456789"), ..CommandEnvelope::default() };
     let actor = CommandEnvelope { actor: Some("a".repeat(300)), ..CommandEnvelope::default() };
@@ -45,7 +45,7 @@ fn what_can_never_be_applied_is_refused_at_once() {
 }
 
 #[test]
-fn no_more_proposals_wait_than_their_bounds_in_count_and_bytes() {
+fn pending_proposals_are_bounded_by_count_and_bytes() {
     for (max_len, max_bytes) in [(3, 1 << 20), (100, 24)] {
         let mut driver = SingleNode::new(3, |config| {
             config.max_pending_len = max_len;
@@ -75,14 +75,14 @@ fn a_proposal_waits_for_a_leader_and_goes_to_it_once_it_is_known() {
     assert_eq!((sent.len(), sent[0].0), (1, PEER));
     driver.turn(vec![respond(PEER, sent[0].1, proposal_response(5))]);
     assert_eq!(driver.outcomes(), [(1, Ok(5))]);
-    // A second answer from the leader to the same proposal is not passed on to the caller.
+    // A second response from the leader to the same proposal is not passed on to the caller.
     driver.turn(vec![respond(PEER, sent[0].1, proposal_response(6))]);
     assert_eq!(driver.outcomes(), []);
 }
 
 /// Each time the leader refuses a forwarded proposal, the follower sends the proposal again unchanged, with the same request id. Known bugs R32 and R67.
 #[test]
-fn a_proposal_is_sent_again_as_it_was_until_it_is_answered() {
+fn a_proposal_is_resent_unchanged_until_it_completes() {
     let mut driver = SingleNode::follower(|_| {});
     driver.turn(vec![propose(1, key(), 5, false)]);
     let mut sent = driver.forwarded();
@@ -97,7 +97,11 @@ fn a_proposal_is_sent_again_as_it_was_until_it_is_answered() {
     driver.tick(99);
     assert_eq!(driver.forwarded(), []);
     driver.tick(1);
-    assert_eq!(driver.forwarded(), std::slice::from_ref(&first), "no answer is as good as a refusal");
+    assert_eq!(
+        driver.forwarded(),
+        std::slice::from_ref(&first),
+        "a missing response is retried like a rejection"
+    );
     // The same node leads in a later term. It may have lost the proposal, so the proposal is sent again at once.
     driver.turn(vec![raft(PEER, 2, heartbeat(0, 1))]);
     assert_eq!(driver.forwarded(), std::slice::from_ref(&first));
@@ -115,7 +119,7 @@ fn a_proposal_is_sent_again_as_it_was_until_it_is_answered() {
 }
 
 #[test]
-fn a_proposal_that_was_sent_ends_as_unknown_when_its_time_is_over() {
+fn a_sent_proposal_times_out_with_an_unknown_outcome() {
     let mut driver = SingleNode::follower(|config| config.forward_retry_ticks = 10_000);
     driver.turn(vec![propose(1, key(), 5, false)]);
     let sent = driver.forwarded();
@@ -148,7 +152,7 @@ fn a_proposal_whose_entry_was_replaced_ends_as_unknown() {
 
 /// A caller may have a shorter timeout than the node. The error still says whether the proposal was sent.
 #[test]
-fn a_proposal_whose_caller_waits_for_less_ends_earlier_and_as_exactly() {
+fn a_caller_can_set_a_shorter_timeout() {
     let impatient = |ticket, amount| {
         let (command, ticket) = (envelope(key(), amount), Ticket(ticket));
         Input::Propose { ticket, command, explain: false, timeout_ticks: Some(300) }
@@ -174,7 +178,7 @@ fn a_proposal_whose_caller_waits_for_less_ends_earlier_and_as_exactly() {
 }
 
 #[test]
-fn proposals_of_a_turn_travel_in_messages_of_bounded_size() {
+fn forward_messages_are_bounded_in_size() {
     let mut driver = SingleNode::follower(|config| config.max_forward_bytes = 40);
     driver.turn((1..=7).map(|n| propose(n, key(), n, false)).collect());
     let sizes: Vec<usize> = driver
@@ -189,9 +193,9 @@ fn proposals_of_a_turn_travel_in_messages_of_bounded_size() {
 }
 
 /// The node opens its own session before it sends the first proposal without a request id. Each proposal then gets the next sequence of that session,
-/// and acknowledges the replies before the oldest unanswered proposal.
+/// and acknowledges the replies before the oldest pending proposal.
 #[test]
-fn proposals_without_a_request_id_get_one_of_the_nodes_session() {
+fn proposals_without_a_request_id_use_the_node_session() {
     let mut driver = SingleNode::follower(|_| {});
     driver.turn((1..=3).map(|n| propose(n, None, n, false)).collect());
     let sent = driver.forwarded();
@@ -208,13 +212,13 @@ fn proposals_without_a_request_id_get_one_of_the_nodes_session() {
     let sent = driver.forwarded();
     assert_eq!(ids(&sent), [(77, 1, 0), (77, 2, 0), (77, 3, 0)]);
     driver.turn(vec![respond(PEER, sent[1].1, proposal_response(0)), propose(4, None, 4, false)]);
-    assert_eq!(ids(&driver.forwarded()), [(77, 4, 0)], "the first is not answered yet");
+    assert_eq!(ids(&driver.forwarded()), [(77, 4, 0)], "the first is still pending");
     driver.turn(vec![respond(PEER, sent[0].1, proposal_response(0)), propose(5, None, 5, false)]);
     assert_eq!(ids(&driver.forwarded()), [(77, 5, 2)], "the first two are");
 }
 
 #[test]
-fn who_does_not_lead_says_so_to_those_who_forward() {
+fn a_follower_responds_not_leader_to_forwarded_requests() {
     let mut driver = SingleNode::follower(|_| {});
     let command = envelope(key(), 5).encode().unwrap();
     let proposals = vec![(Ticket(8), command, false)];
@@ -228,10 +232,10 @@ fn who_does_not_lead_says_so_to_those_who_forward() {
     assert_eq!(driver.replica.status().forwarded_len, 0);
 }
 
-/// Peers have forwarded proposals to a leader, and the leader loses the leadership before it commits them. It must answer these proposals immediately
+/// Peers have forwarded proposals to a leader, and the leader loses the leadership before it commits them. It must respond to these proposals immediately
 /// with `NotLeader`.
 #[test]
-fn who_forwarded_is_told_at_once_that_the_leadership_is_lost() {
+fn forwarding_peers_are_notified_when_leadership_is_lost() {
     let mut driver = SingleNode::new(3, |_| {});
     driver.turn(vec![Input::Campaign]);
     driver.turn(vec![raft(PEER, 1, Message::VoteResponse { granted: true, wall_ms: 0 })]);
@@ -248,7 +252,7 @@ fn who_forwarded_is_told_at_once_that_the_leadership_is_lost() {
 
 /// Regression test: a reply that did not fit a frame was dropped, and the peer retried until its timeout, although the outcome was known.
 #[test]
-fn a_reply_that_is_too_large_to_travel_is_told_as_applied() {
+fn an_oversized_reply_is_reported_as_applied() {
     let mut driver = SingleNode::leader(|config| config.max_reply_bytes = 7);
     let proposals = vec![(Ticket(8), envelope(key(), 5).encode().unwrap(), false)];
     driver.turn(vec![Input::Received { from: PEER, message: PeerMessage::Forward { proposals } }]);
@@ -263,7 +267,7 @@ fn a_reply_that_is_too_large_to_travel_is_told_as_applied() {
         panic!("{highest_seen:?}");
     };
     assert_eq!(error.applied(), WasApplied::Yes);
-    assert!(error.to_string().contains("it has 8 bytes, and the leader can send 7 at most"), "{error}");
+    assert!(error.to_string().contains("it is 8 bytes, and the leader can send at most 7"), "{error}");
     // A caller at the leader gets the reply.
     driver.turn(vec![propose(1, None, 5, false)]);
     driver.apply();
@@ -272,9 +276,9 @@ fn a_reply_that_is_too_large_to_travel_is_told_as_applied() {
     assert!(matches!(driver.outcomes()[..], [(1, Ok(_))]));
 }
 
-/// A peer repeats a proposal that is not answered in time. If each copy were appended, a slow leader would get even more load.
+/// A peer repeats a proposal that does not complete in time. If each copy were appended, a slow leader would get even more load.
 #[test]
-fn a_proposal_that_waits_at_this_leader_gets_no_second_place_in_its_log() {
+fn a_duplicate_forward_is_not_appended_twice() {
     let mut driver = SingleNode::leader(|_| {});
     let forward = |ticket| Input::Received {
         from: PEER,
@@ -293,14 +297,14 @@ fn a_proposal_that_waits_at_this_leader_gets_no_second_place_in_its_log() {
     driver.turn(vec![forward(8), forward(8)]);
     driver.turn(vec![forward(8)]);
     assert_eq!(driver.replica.raft().last().index.0, before + 1, "it waits already");
-    assert_eq!(replied(&mut driver), [], "and is answered once it is applied");
+    assert_eq!(replied(&mut driver), [], "and completes once it is applied");
     driver.apply();
     assert_eq!(replied(&mut driver), [Ticket(8)]);
-    // If the answer is lost, the peer forwards the proposal again. The leader appends it again, and the session table returns the first answer.
+    // If the response is lost, the peer forwards the proposal again. The leader appends it again, and the session table returns the first response.
     driver.turn(vec![forward(8)]);
     driver.apply();
     assert_eq!(replied(&mut driver), [Ticket(8)]);
-    // Forwarded proposals with different tickets each get an answer, even if they have the same request id.
+    // Forwarded proposals with different tickets each get a response, even if they have the same request id.
     driver.turn(vec![forward(9), forward(10)]);
     driver.apply();
     assert_eq!(replied(&mut driver), [Ticket(9), Ticket(10)]);
@@ -326,7 +330,7 @@ fn a_leader_whose_applier_is_behind_refuses_proposals() {
 
 /// A leader whose disk does not return the entries for the applier cannot serve anyone. It must give up the leadership.
 #[test]
-fn a_leader_that_cannot_read_back_what_it_has_yet_to_apply_gives_way() {
+fn a_leader_that_cannot_read_back_unapplied_entries_transfers_leadership() {
     let bootstrap = Entry::bootstrap(Membership::from_voters((1..=3).map(NodeId::new)));
     let noop =
         |index| Entry { id: EntryId::new(1, index), timestamp_ms: 0, uptime_ms: 0, payload: Payload::Noop };
@@ -337,7 +341,7 @@ fn a_leader_that_cannot_read_back_what_it_has_yet_to_apply_gives_way() {
     driver.turn(vec![Input::Campaign]);
     driver.turn(vec![raft(PEER, 2, Message::VoteResponse { granted: true, wall_ms: 0 })]);
     driver.turn(vec![raft(PEER, 2, Message::AppendResponse { matched: Index(4) })]);
-    assert_eq!(driver.fetches, [(Index(1), Index(4))], "the first entries are behind the window");
+    assert_eq!(driver.fetches, [(Index(1), Index(4))], "the first entries are no longer in memory");
     let leads = |driver: &SingleNode| driver.replica.status().raft.role == Role::Leader;
     let mut ticks = 0;
     while leads(&driver) && ticks < 10_000 {
@@ -349,7 +353,7 @@ fn a_leader_that_cannot_read_back_what_it_has_yet_to_apply_gives_way() {
 }
 
 #[test]
-fn the_applier_gets_no_more_batches_than_it_may_hold() {
+fn batches_in_flight_to_the_applier_are_bounded() {
     let mut driver = SingleNode::leader(|config| {
         config.max_apply_batch_len = 2;
         config.max_apply_inflight = 3;
@@ -370,9 +374,9 @@ fn a_setting_of_zero_is_refused_by_name() {
     assert_eq!(ReplicaConfig::new(1, 1).validate(), Ok(()));
 }
 
-/// When a proposal is answered, its scheduled retry must be removed. An assertion in `Callers` checks this.
+/// When a proposal completes, its scheduled retry must be removed. An assertion in `PendingRequests` checks this.
 #[test]
-fn what_is_answered_leaves_nothing_behind() {
+fn completed_requests_leave_no_state() {
     let mut driver = SingleNode::follower(|config| config.forward_retry_ticks = 1_000_000);
     for n in 0..3_000 {
         driver.turn(vec![propose(n, key(), 1, false)]);

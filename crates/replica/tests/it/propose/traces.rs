@@ -12,7 +12,7 @@ use quorate_replica::wire::ForwardResponse;
 use crate::support::single_node::{ME, PEER, SingleNode, key, propose, raft, respond};
 
 #[test]
-fn the_leader_tells_each_step_of_a_proposal() {
+fn the_leader_records_each_step_of_a_proposal() {
     let mut driver = SingleNode::leader(|_| {});
     driver.turn(vec![propose(1, key(), 5, true), propose(2, None, 6, false)]);
     driver.apply();
@@ -46,10 +46,10 @@ fn a_follower_joins_its_steps_with_those_of_the_leader() {
     assert_eq!(driver.responses, [(Ticket(1), ProposalResponse { outcome, trace: Some(trace) })]);
 }
 
-/// The slowest follower often acknowledges an entry after the caller has got its answer. The leader's distributed trace must still include this late
+/// The slowest follower often acknowledges an entry after the caller has got its response. The leader's distributed trace must still include this late
 /// acknowledgement.
 #[test]
-fn the_leader_follows_a_proposal_with_a_trace_context_until_all_nodes_have_its_entry() {
+fn the_leader_traces_a_proposal_until_all_nodes_have_its_entry() {
     let mut driver = SingleNode::leader_of(3, |_| {});
     let (trace, baggage) = (Some("00-aa-bb-01".to_owned()), Some("tenant=7".to_owned()));
     let traced = CommandEnvelope { trace, baggage, request_id: key(), ..CommandEnvelope::default() };
@@ -59,7 +59,7 @@ fn the_leader_follows_a_proposal_with_a_trace_context_until_all_nodes_have_its_e
     let acknowledge = |peer| raft(peer, 1, Message::AppendResponse { matched });
     driver.turn(vec![acknowledge(PEER)]);
     driver.apply();
-    assert_eq!((driver.responses.len(), driver.traces.len()), (2, 0), "answered, and one node is missing");
+    assert_eq!((driver.responses.len(), driver.traces.len()), (2, 0), "completed, and one node is missing");
     driver.turn(vec![acknowledge(NodeId::new(3))]);
     let [LeaderTrace { traceparent, baggage, trace }] = &driver.traces[..] else {
         panic!("{:?}", driver.traces)

@@ -112,15 +112,15 @@ enum Work {
     Read(Ticket),
 }
 
-/// What callers know: their calls and the answers.
+/// What callers know: their calls and the responses.
 #[derive(Default)]
 pub(crate) struct Clients {
     next_ticket: u64,
     next_command: u64,
     open: BTreeMap<Ticket, Call>,
-    /// The highest position in the list of applied commands (`Ledger`) that any caller has seen in an answer.
+    /// The highest position in the list of applied commands (`Ledger`) that any caller has seen in a response.
     highest_seen: u64,
-    /// For each answered command: its reply, which is its position in the list of applied commands (`Ledger`).
+    /// For each completed command: its reply, which is its position in the list of applied commands (`Ledger`).
     places: BTreeMap<u64, u64>,
     /// Commands that must never be applied, because their callers were told that they were not accepted.
     never: BTreeSet<u64>,
@@ -223,7 +223,7 @@ impl Cluster {
     /// The position of the leader in `nodes`.
     pub(crate) fn leader_at(&self) -> usize {
         let leads = |node: &Node| node.down_until.is_none() && node.replica.raft().leader() == Some(node.id);
-        self.nodes.iter().position(leads).expect("somebody leads by now")
+        self.nodes.iter().position(leads).expect("a leader has been elected")
     }
 
     /// Simulates `ms` milliseconds. In each millisecond, a new proposal is sent with a probability of `load_percent` percent. A read is half as
@@ -240,7 +240,7 @@ impl Cluster {
         }
     }
 
-    /// Runs without faults and load until all calls are answered and all nodes have applied the same entries.
+    /// Runs without faults and load until all calls have completed and all nodes have applied the same entries.
     pub(crate) fn settle(&mut self) {
         self.faults =
             Faults { limits: self.faults.limits.clone(), small: self.faults.small, ..Faults::none() };
@@ -250,15 +250,15 @@ impl Cluster {
         }
         self.run(3_500, 0);
         // A last command at each node shows that all nodes work.
-        let before = self.clients.counted("proposals answered");
+        let before = self.clients.counted("proposals succeeded");
         for at in 0..3 {
             self.clients.propose(&mut self.nodes[at], false);
         }
         self.run(600, 0);
         if self.faults.limits == SessionLimits::default() {
-            assert_eq!(self.clients.counted("proposals answered"), before + 3, "all nodes serve");
+            assert_eq!(self.clients.counted("proposals succeeded"), before + 3, "all nodes serve");
         }
-        assert!(self.clients.open.is_empty(), "each call was answered: {:?}", self.clients.open);
+        assert!(self.clients.open.is_empty(), "each call has completed: {:?}", self.clients.open);
         let first = &self.nodes[0].applier;
         for node in &self.nodes[1..] {
             assert_eq!(first.state(), node.applier.state(), "all nodes have applied the same");
@@ -268,9 +268,16 @@ impl Cluster {
         }
         let order = &first.state().order;
         for (command, place) in &self.clients.places {
-            assert_eq!(order[usize::try_from(*place).unwrap() - 1], *command, "what was told is so");
+            assert_eq!(
+                order[usize::try_from(*place).unwrap() - 1],
+                *command,
+                "replies match the final state"
+            );
         }
-        assert!(order.iter().all(|command| !self.clients.never.contains(command)), "a safe refusal is one");
+        assert!(
+            order.iter().all(|command| !self.clients.never.contains(command)),
+            "a command reported as not applied is never applied"
+        );
     }
 
     fn break_things(&mut self) {
@@ -295,7 +302,7 @@ impl Cluster {
         }
     }
 
-    /// A node crashes. Writes that are not durable are lost, and its callers get no answer.
+    /// A node crashes. Writes that are not durable are lost, and its callers get no response.
     pub(crate) fn crash(&mut self, at: usize, down_ms: u64) {
         let node = &mut self.nodes[at];
         if node.down_until.is_none() {
@@ -530,14 +537,14 @@ impl Clients {
         }
     }
 
-    /// Checks the answer to a proposal. The reply is the command's position in the list of applied commands. The rules:
-    /// - Each call is answered only once.
+    /// Checks the response to a proposal. The reply is the command's position in the list of applied commands. The rules:
+    /// - Each call completes only once.
     /// - A retry gets the same position again.
     /// - For a command without a request key, the position is higher than any position returned before the call began.
     fn on_answer(&mut self, ticket: Ticket, outcome: ProposeResult) {
-        let asked = self.open.remove(&ticket).expect("each call is answered once");
+        let asked = self.open.remove(&ticket).expect("each call completes once");
         let CallKind::Add { command, keyed } = asked.what else {
-            panic!("a read is not answered as a proposal")
+            panic!("a read does not get a proposal's response")
         };
         let error = match outcome {
             Ok(reply) => {
@@ -545,13 +552,13 @@ impl Clients {
                 let before = self.places.insert(command, place);
                 match before {
                     None if !keyed => {
-                        assert!(place > asked.floor, "a proposal comes after all that was told")
+                        assert!(place > asked.floor, "a proposal comes after every reply seen before it")
                     }
                     None => {}
-                    Some(before) => assert_eq!(place, before, "the first answer stays"),
+                    Some(before) => assert_eq!(place, before, "the first response stays"),
                 }
                 self.highest_seen = self.highest_seen.max(place);
-                return self.count("proposals answered");
+                return self.count("proposals succeeded");
             }
             Err(error) => error,
         };
@@ -562,7 +569,7 @@ impl Clients {
             ProposeError::DiskFull => self.count("disk full"),
             ProposeError::Removed => self.count("removed"),
             ProposeError::TimedOut => self.count("timed out"),
-            ProposeError::RequestIdExpired => self.count("forgotten"),
+            ProposeError::RequestIdExpired => self.count("request id expired"),
             ProposeError::SessionUnknown => self.count("session unknown"),
             _ => panic!("{error}"),
         }
@@ -574,17 +581,17 @@ impl Clients {
         }
     }
 
-    /// Checks a served read: it must see every command that was answered before the read began.
+    /// Checks a served read: it must see every command that completed before the read began.
     fn on_read(&mut self, ticket: Ticket, place: u64) {
-        let asked = self.open.remove(&ticket).expect("each call is answered once");
+        let asked = self.open.remove(&ticket).expect("each call completes once");
         assert!(matches!(asked.what, CallKind::Read));
-        assert!(place >= asked.floor, "a read of place {place} missed what was told before: {}", asked.floor);
+        assert!(place >= asked.floor, "a read of place {place} missed an earlier reply: {}", asked.floor);
         self.highest_seen = self.highest_seen.max(place);
         self.count("reads served");
     }
 
     fn on_read_refused(&mut self, ticket: Ticket) {
-        let asked = self.open.remove(&ticket).expect("each call is answered once");
+        let asked = self.open.remove(&ticket).expect("each call completes once");
         assert!(matches!(asked.what, CallKind::Read));
         self.count("reads refused");
     }

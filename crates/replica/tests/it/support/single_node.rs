@@ -31,17 +31,17 @@ pub(crate) struct SingleNode {
     pub(crate) now_us: u64,
     /// Batches that the applier has not applied yet.
     pub(crate) batches: Vec<ApplyBatch>,
-    /// Answers to local callers, in order.
+    /// Responses to local callers, in order.
     pub(crate) responses: Vec<(Ticket, ProposalResponse)>,
-    /// Answers to reads, in order.
+    /// Responses to reads, in order.
     pub(crate) reads: Vec<(Ticket, Result<Index, ReadError>)>,
     /// The time of the last read that was served, in milliseconds since 1970.
     pub(crate) read_ms: u64,
     pub(crate) sent: Vec<(NodeId, PeerMessage)>,
-    /// The replica's answers to leadership transfers and membership changes, oldest first.
+    /// The replica's responses to leadership transfers and membership changes, oldest first.
     pub(crate) admin_responses: Vec<(Ticket, AdminResult)>,
     /// The first and last index of each range of entries that the replica has asked to read from the log. `SingleNode` only records these requests; it does
-    /// not answer them.
+    /// not serve them.
     pub(crate) fetches: Vec<(Index, Index)>,
     pub(crate) diverged: Vec<(Index, Vec<NodeId>, bool)>,
     /// The reasons why messages of peers were refused, in order.
@@ -157,7 +157,7 @@ impl SingleNode {
                     Effect::RejectRead { ticket, error } => self.reads.push((ticket, Err(error))),
                     Effect::Respond { ticket, response } => self.responses.push((ticket, response)),
                     Effect::Fetch { purpose, from, through, .. } => {
-                        assert_eq!(purpose, FetchPurpose::Apply, "no peer is behind the window");
+                        assert_eq!(purpose, FetchPurpose::Apply, "no peer needs entries from disk");
                         self.fetches.push((from, through));
                     }
                     Effect::Diverged(Divergence { index, from, outvoted }) => {
@@ -226,7 +226,7 @@ pub(crate) fn propose(ticket: u64, request_id: Option<RequestId>, amount: u64, e
     }
 }
 
-/// The answer of a follower to the heartbeat of `round`. `wall_ms` is its wall clock, or 0 if that is unknown.
+/// The response of a follower to the heartbeat of `round`. `wall_ms` is its wall clock, or 0 if that is unknown.
 pub(crate) fn heartbeat_response(round: u64, wall_ms: u64) -> Message {
     Message::HeartbeatResponse {
         round,

@@ -194,7 +194,7 @@ fn cluster_messages() -> Vec<PeerMessage> {
 }
 
 #[test]
-fn every_envelope_comes_back_and_its_body_is_not_copied() {
+fn envelopes_round_trip_without_copying_the_body() {
     for envelope in envelopes() {
         let bytes = envelope.encode().unwrap();
         assert!(bytes.len() <= envelope.body.len() + MAX_ENVELOPE_BYTES);
@@ -208,7 +208,7 @@ fn every_envelope_comes_back_and_its_body_is_not_copied() {
 }
 
 #[test]
-fn every_message_comes_back() {
+fn messages_round_trip() {
     for message in messages() {
         let (kind, body) = wire::encode(&message);
         assert_eq!(wire::decode(kind, body), Ok(message));
@@ -271,7 +271,7 @@ fn admin_messages_with_missing_or_invalid_values_are_rejected() {
 }
 
 #[test]
-fn a_field_that_is_not_known_is_skipped_and_one_out_of_order_is_refused() {
+fn unknown_envelope_fields_are_skipped_and_misordered_ones_rejected() {
     let known = &envelopes()[2];
     let bytes = known.encode().unwrap();
     let body_at = bytes.len() - known.body.len() - 1;
@@ -282,7 +282,7 @@ fn a_field_that_is_not_known_is_skipped_and_one_out_of_order_is_refused() {
 }
 
 #[test]
-fn an_envelope_of_another_version_or_kind_is_refused_in_words() {
+fn an_unknown_envelope_version_or_kind_has_a_clear_error() {
     for (bytes, words) in [
         (&b"\x02\x00\x00"[..], "envelope version 2"),
         (b"\x01\x09\x00", "command kind 9"),
@@ -318,7 +318,7 @@ fn a_field_above_its_limit_is_not_written() {
 
 /// An eight-byte message that claims to hold up to 2^32 - 1 items is refused, without allocating memory for the items.
 #[test]
-fn a_count_above_the_bytes_is_refused_before_memory_is_taken() {
+fn an_oversized_count_is_rejected_before_allocating() {
     for kind in [2, 3] {
         for count in [1, 1 << 20, u32::MAX] {
             let mut body = count.to_le_bytes().to_vec();
@@ -384,7 +384,7 @@ fn damaged_bytes_never_panic() {
 }
 
 #[test]
-fn small_values_have_a_form() {
+fn built_in_codecs_have_a_fixed_encoding() {
     fn check<T: Codec + PartialEq + std::fmt::Debug + Clone>(value: T, bytes: &[u8]) {
         let mut out = Vec::new();
         value.encode(&mut out);

@@ -1,4 +1,4 @@
-//! Tests with forged or invalid messages from a hostile peer, such as invalid forwarded commands and forged answers. The node must ignore these
+//! Tests with forged or invalid messages from a hostile peer, such as invalid forwarded commands and forged responses. The node must ignore these
 //! messages. Known bug Q07.
 
 use bytes::Bytes;
@@ -25,7 +25,7 @@ fn refused(driver: &mut SingleNode, message: &PeerMessage) {
 /// Regression test: a peer could forward a command that raised the feature level higher than any node understood. Every node then stopped, and
 /// stopped again after each restart.
 #[test]
-fn a_forwarded_command_passes_the_checks_of_a_callers() {
+fn forwarded_commands_are_validated_like_local_ones() {
     let mut driver = SingleNode::leader_of(3, |_| {});
     let level = CommandEnvelope {
         kind: CommandKind::RaiseLevel,
@@ -55,7 +55,7 @@ fn a_forwarded_command_passes_the_checks_of_a_callers() {
 }
 
 #[test]
-fn state_marks_of_indices_without_a_mark_are_refused() {
+fn malformed_checksum_lists_are_rejected() {
     let mut driver = SingleNode::follower(|_| {});
     let checksum = |index| StateChecksum { index: Index(index), hash: 1 };
     let many = (1..2_000).map(|number| checksum(64 * number)).collect();
@@ -74,9 +74,9 @@ fn an_envelope_in_the_name_of_another_node_is_refused() {
     refused(&mut driver, &PeerMessage::Raft(envelope));
 }
 
-/// Regression test: a peer that was not asked could answer a proposal, and the caller got the forged answer.
+/// Regression test: a peer that was not asked could respond to a proposal, and the caller got the forged response.
 #[test]
-fn only_the_node_that_was_asked_answers_a_proposal() {
+fn only_the_node_a_proposal_was_sent_to_can_respond() {
     let mut driver = SingleNode::follower(|_| {});
     driver.turn(vec![propose(1, key(), 5, false)]);
     let (_, ticket, _) = driver.forwarded().remove(0);
@@ -89,7 +89,7 @@ fn only_the_node_that_was_asked_answers_a_proposal() {
 /// A node ignores messages from an unknown node while it knows a leader. Without a leader, it accepts them: the sender may be a new member whose
 /// membership entry this node has not received yet.
 #[test]
-fn a_node_that_the_log_does_not_name_is_heard_only_where_nobody_leads() {
+fn unknown_nodes_are_heard_only_while_there_is_no_leader() {
     let stranger = NodeId::new(9);
     let heartbeat = heartbeat(0, 1);
     let mut driver = SingleNode::follower(|_| {});

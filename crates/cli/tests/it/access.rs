@@ -5,10 +5,10 @@ use std::net::TcpListener;
 use std::os::unix::fs::PermissionsExt as _;
 use std::path::Path;
 
-use crate::cli::{Run, program, quorate};
-use crate::cluster::Dev;
 use crate::deploy::status;
-use crate::recover::Server;
+use crate::support::dev::Dev;
+use crate::support::run::{Run, program, quorate};
+use crate::support::server::Server;
 
 /// Runs the program with a token against one node. The directory `ca` has only the certificate of the authority.
 fn with_token(token: &str, endpoint: &str, ca: &str, arguments: &[&str]) -> Run {

@@ -8,9 +8,9 @@ use std::time::{Duration, Instant};
 use quorate_api::instance::CreateInstance;
 use quorate_client::{Client, ClientConfig, Endpoint, WriteOptions};
 
-use crate::cli::{quorate, write};
-use crate::cluster::{BOUND, Dev};
-use crate::recover::Server;
+use crate::support::dev::{BOUND, Dev};
+use crate::support::run::{quorate, write};
+use crate::support::server::Server;
 
 /// The number of clients that write at the same time.
 const WRITERS: usize = 8;

@@ -8,8 +8,8 @@ use std::sync::Arc;
 use quorate_client::ClientTls;
 use yaml_rust2::{Yaml, YamlLoader};
 
-use crate::cli::{program, quorate, write};
-use crate::recover::Server;
+use crate::support::run::{program, quorate, write};
+use crate::support::server::Server;
 
 fn file(name: &str) -> String {
     let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../deploy").join(name);
@@ -30,7 +30,7 @@ fn settings(arguments: &[String], certs: &str) -> impl Fn(&str) -> String + use<
     assert_eq!(server, "server");
     let dump = ["config", "dump", "-o", "json"].map(str::to_owned);
     let output = program(&[&dump[..], flags].concat()).env("QUORATE_CERTS", certs).output();
-    let run = crate::cli::Run::of(&output.expect("the program runs"));
+    let run = crate::support::run::Run::of(&output.expect("the program runs"));
     let all = run.check(0, &[]).json();
     move |key| {
         let found = all.as_array().and_then(|all| all.iter().find(|setting| setting["key"] == key));

@@ -7,8 +7,8 @@ use std::time::Instant;
 
 use serde_json::Value;
 
-use crate::cli::{program, quorate};
-use crate::cluster::{BOUND, Dev};
+use crate::support::dev::{BOUND, Dev};
+use crate::support::run::{program, quorate};
 
 /// Starts a `dev` cluster of three nodes. Returns it with the address of its web console.
 fn start(dir: &std::path::Path) -> (Dev, String) {

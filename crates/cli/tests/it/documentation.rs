@@ -3,9 +3,9 @@
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
-use crate::cli::{Run, quorate, write};
-use crate::cluster::{COMMAND_TIMEOUT, Dev};
-use crate::recover::Server;
+use crate::support::dev::{COMMAND_TIMEOUT, Dev};
+use crate::support::run::{Run, quorate, write};
+use crate::support::server::Server;
 
 /// A command in the documentation, and the output that the documentation shows for it.
 struct Example {

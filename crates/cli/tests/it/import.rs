@@ -6,8 +6,8 @@ use std::path::{Path, PathBuf};
 
 use serde_json::{Value, json};
 
-use crate::cli::{quorate, write};
-use crate::cluster::Dev;
+use crate::support::dev::Dev;
+use crate::support::run::{quorate, write};
 
 /// The path of a sample file in `e2e/data`. The sample is a part of a real incident log (CSV with CRLF), with the expected counts.
 fn sample(name: &str) -> PathBuf {

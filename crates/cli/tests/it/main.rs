@@ -3,8 +3,6 @@
 
 mod access;
 mod backup;
-mod cli;
-mod cluster;
 mod deploy;
 mod dev;
 mod documentation;
@@ -14,5 +12,6 @@ mod offline;
 mod operations;
 mod overwrite;
 mod recover;
+mod support;
 mod tls;
 mod tour;

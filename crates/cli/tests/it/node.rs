@@ -5,9 +5,9 @@ use std::net::{TcpListener, TcpStream};
 use std::process::{Child, Command, Stdio};
 use std::time::Instant;
 
-use crate::cli::{Run, program, quorate, write};
-use crate::cluster::{BOUND, Dev};
-use crate::recover::Server;
+use crate::support::dev::{BOUND, Dev};
+use crate::support::run::{Run, program, quorate, write};
+use crate::support::server::Server;
 
 #[test]
 fn a_server_takes_its_settings_from_file_and_flags_and_stops_at_a_signal() {

@@ -7,7 +7,7 @@ use std::sync::{Arc, Mutex};
 
 use tokio::net::TcpSocket;
 
-use crate::cli::{Run, program, quorate, write};
+use crate::support::run::{Run, program, quorate, write};
 
 #[test]
 fn help_opens_with_three_examples_and_names_the_exit_codes() {

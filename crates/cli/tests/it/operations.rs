@@ -6,9 +6,9 @@ use std::time::{Duration, Instant};
 
 use serde_json::Value;
 
-use crate::cli::{Run, quorate};
-use crate::cluster::{BOUND, Dev};
-use crate::recover::Server;
+use crate::support::dev::{BOUND, Dev};
+use crate::support::run::{Run, quorate};
+use crate::support::server::Server;
 
 /// Repeats a command until its outcome is the expected one.
 fn eventually(run: impl Fn() -> Run, holds: impl Fn(&Run) -> bool) -> Run {

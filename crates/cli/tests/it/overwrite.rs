@@ -2,7 +2,7 @@
 
 use std::path::Path;
 
-use crate::cli::{quorate, write};
+use crate::support::run::{quorate, write};
 
 /// Writes the file `name`, and checks that the command fails without touching it.
 fn check(dir: &Path, name: &str, arguments: &[&str], code: i32, message: &str) {

@@ -1,99 +1,13 @@
 //! A cluster loses two of its three nodes forever, and the last node becomes a new cluster (T22). If the old nodes return, the new cluster refuses them (T21,
 //! T23).
 
-use std::io::{BufRead, BufReader};
 use std::os::unix::fs::PermissionsExt;
 use std::path::Path;
-use std::process::{Child, ChildStderr, Command, Stdio};
-use std::sync::mpsc;
+use std::process::Command;
 
-use crate::cli::{Run, program, quorate, write};
-use crate::cluster::{BOUND, Dev};
-
-/// A running `quorate server` process. Dropping this value kills the process.
-pub(crate) struct Server {
-    child: Child,
-    pub(crate) api: String,
-    peer: String,
-    lines: mpsc::Receiver<String>,
-}
-
-impl Server {
-    /// Starts the node on free ports and waits until it listens.
-    pub(crate) fn start(arguments: &[&str]) -> Server {
-        Server::start_on("127.0.0.1:0", "127.0.0.1:0", arguments)
-    }
-
-    /// Starts the node on the given addresses and waits until it listens.
-    pub(crate) fn start_on(api: &str, peer: &str, arguments: &[&str]) -> Server {
-        let ports = ["--listen-api", api, "--listen-peer", peer];
-        let arguments = [&["server"], arguments, &ports[..]].concat();
-        Server::spawn(&mut program(&arguments))
-    }
-
-    /// Runs a command that starts a node, and waits until the node listens.
-    pub(crate) fn spawn(command: &mut std::process::Command) -> Server {
-        let mut child = command.stderr(Stdio::piped()).spawn().expect("the program runs");
-        let lines = lines(child.stderr.take().expect("stderr is piped"));
-        let told = until(&lines, |line| line.contains("clients http"));
-        let mut words = told.split_whitespace();
-        let api = words
-            .find_map(|word| word.strip_prefix("http://").or_else(|| word.strip_prefix("https://")))
-            .expect("an address");
-        let api = api.trim_end_matches(',').to_owned();
-        let peer = words.last().expect("an address").to_owned();
-        Server { child, api, peer, lines }
-    }
-
-    /// The address for clients.
-    pub(crate) fn address(&self) -> &str {
-        &self.api
-    }
-
-    /// The address for peers.
-    pub(crate) fn peer_address(&self) -> &str {
-        &self.peer
-    }
-
-    pub(crate) fn run(&self, arguments: &[&str]) -> Run {
-        let at = ["--endpoint", self.api.as_str()];
-        quorate(&[&at[..], arguments].concat())
-    }
-
-    /// Waits for the next line on the server's stderr for which `holds` is true.
-    pub(crate) fn until(&self, holds: impl Fn(&str) -> bool) -> String {
-        until(&self.lines, holds)
-    }
-}
-
-impl Drop for Server {
-    fn drop(&mut self) {
-        let _ = self.child.kill();
-        let _ = self.child.wait();
-    }
-}
-
-/// The lines on stderr. A thread reads them all the time, so that the program never waits.
-fn lines(stderr: ChildStderr) -> mpsc::Receiver<String> {
-    let (sender, lines) = mpsc::sync_channel(MAX_LINES);
-    std::thread::spawn(move || {
-        let told = BufReader::new(stderr).lines().map_while(Result::ok);
-        told.map(|line| sender.send(line)).take_while(Result::is_ok).for_each(drop);
-    });
-    lines
-}
-
-/// The first line for which `holds` is true.
-fn until(lines: &mpsc::Receiver<String>, holds: impl Fn(&str) -> bool) -> String {
-    let mut told = Vec::new();
-    loop {
-        match lines.recv_timeout(BOUND) {
-            Ok(line) if holds(&line) => return line,
-            Ok(line) => told.push(line),
-            Err(error) => panic!("{error}; it said {told:#?}"),
-        }
-    }
-}
+use crate::support::dev::Dev;
+use crate::support::run::{Run, quorate, write};
+use crate::support::server::Server;
 
 fn cluster_of(survey: &Run) -> String {
     survey.json()["cluster"].as_str().expect("the survey names the cluster").to_owned()
@@ -191,15 +105,12 @@ fn returns_and_is_refused(dir: &Path, data: &str, first: &Server) {
         format!(
             "[node]\nid = 3\ndata_dir = \"{data}\"\n[cluster]\ntoken = \"quorate-dev\"\nmembers = [\n  \
              {{ id = 1, peer = \"{}\" }},\n  {{ id = 2, peer = \"127.0.0.1:1\" }},\n  {{ id = 3, peer = \"127.0.0.1:2\" }},\n]\n",
-            first.peer
+            first.peer_address()
         ),
     );
     let _dead = Server::start(&["--config", &settings]);
-    let told = until(&first.lines, |line| line.contains("wrong cluster"));
+    let told = first.until(|line| line.contains("wrong cluster"));
     assert!(told.contains("a different cluster than n3"), "{told}");
     assert_eq!(told.matches(" node=").count(), 1, "each line names its node once: {told}");
     assert_eq!(told.matches(" address=").count(), 1, "and whoever called: {told}");
 }
-
-/// The capacity of the queue of stderr lines: more than a node writes during a test.
-const MAX_LINES: usize = 10_000;

@@ -4,9 +4,9 @@ use std::io::{Read, Write};
 use std::net::TcpStream;
 use std::path::Path;
 
-use crate::cli::{Run, quorate};
-use crate::cluster::Dev;
-use crate::recover::Server;
+use crate::support::dev::Dev;
+use crate::support::run::{Run, quorate};
+use crate::support::server::Server;
 
 fn cert(dir: &str, arguments: &[&str]) -> Run {
     quorate(&[&["cert"], arguments, &["--dir", dir]].concat())

@@ -6,8 +6,8 @@ use std::time::Instant;
 
 use serde_json::json;
 
-use crate::cli::{program, quorate, write};
-use crate::cluster::{BOUND, Dev};
+use crate::support::dev::{BOUND, Dev};
+use crate::support::run::{program, quorate, write};
 
 #[test]
 fn the_tour() {

@@ -5,7 +5,7 @@ use std::path::Path;
 use std::process::{Child, Command, Stdio};
 use std::time::{Duration, Instant};
 
-use crate::cli::{Run, program};
+use crate::support::run::{Run, program};
 
 /// The timeout of every wait. It is long, because its only purpose is to end a test that hangs.
 pub(crate) const BOUND: Duration = Duration::from_secs(180);

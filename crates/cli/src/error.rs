@@ -1,28 +1,25 @@
-//! The failure of a command: a message and advice for people, an exit code for scripts.
+//! The error of a command: a message and a hint for people, and an exit code for scripts.
 
+use std::fmt::Display;
 use std::path::Path;
 
 use quorate_api::meaning::Exit;
 use quorate_api::problem::{Problem, WasApplied};
 use quorate_api::text::plain;
-use quorate_client::{AttemptError, AttemptErrorKind, ClientError, ConfigError, TlsError};
+use quorate_client::{ClientError, ConfigError, TlsError};
 
-use crate::advice::for_command_line;
+use crate::hints;
 use crate::output::stderr;
 
-/// The failure of a command.
 #[derive(Debug)]
 pub(crate) struct CliError {
-    /// The exit code.
     pub(crate) exit: Exit,
-    /// The error and its reason.
     pub(crate) message: String,
-    /// Advice for the user.
+    /// What the user can do about it.
     pub(crate) hint: Option<String>,
 }
 
 impl CliError {
-    /// Creates a failure that has no hint for the user.
     pub(crate) fn new(exit: Exit, message: impl Into<String>) -> CliError {
         CliError { exit, message: message.into(), hint: None }
     }
@@ -32,13 +29,13 @@ impl CliError {
         CliError::new(Exit::Usage, message)
     }
 
-    /// Adds a hint to this failure. The hint tells the user what to do next.
+    /// Sets or replaces the hint.
     #[must_use]
     pub(crate) fn hint(self, hint: impl Into<String>) -> CliError {
         CliError { hint: Some(hint.into()), ..self }
     }
 
-    /// Marks a failure that occurred after the cluster had applied the command, for example while printing the answer.
+    /// Marks an error that occurred after the write was applied, e.g. while printing the result.
     #[must_use]
     pub(crate) fn after_applied(self) -> CliError {
         CliError {
@@ -48,22 +45,32 @@ impl CliError {
         }
     }
 
-    /// The failure of a write. If the write was not accepted, the message says that nothing was changed.
+    /// Converts the error of a read that concerns `machine`.
+    pub(crate) fn from_read(error: ClientError, machine: &str) -> CliError {
+        CliError { hint: hints::for_error(&error, Some(machine)), ..CliError::from(error) }
+    }
+
+    /// Converts the error of a write. If the cluster was unavailable, the message says that the write was not applied.
     pub(crate) fn from_write(error: ClientError) -> CliError {
-        let failure = CliError::from(error);
-        // Do not append "Nothing was changed" to an error message that already says so.
-        if failure.exit != Exit::Unavailable || failure.message.contains("nothing was changed") {
-            return failure;
+        let error = CliError::from(error);
+        match error.exit == Exit::Unavailable {
+            true => error.context("not applied"),
+            false => error,
         }
-        CliError { message: format!("{}. Nothing was changed", failure.message), ..failure }
     }
 
-    /// Builds the failure for an I/O error on `path`. `doing` is the verb for the message, such as "read".
-    pub(crate) fn file(path: &Path, doing: &str, error: &std::io::Error) -> CliError {
-        CliError::new(Exit::Error, format!("cannot {doing} {}: {error}", path.display()))
+    /// Prefixes the message with `context`.
+    #[must_use]
+    pub(crate) fn context(self, context: impl Display) -> CliError {
+        CliError { message: format!("{context}: {}", self.message), ..self }
     }
 
-    /// Writes the failure to stderr.
+    /// An I/O error on `path`. `action` is a verb such as "read".
+    pub(crate) fn file(path: &Path, action: &str, error: &std::io::Error) -> CliError {
+        CliError::new(Exit::Error, format!("cannot {action} {}: {error}", path.display()))
+    }
+
+    /// Prints the error to stderr.
     pub(crate) fn report(&self) {
         stderr::error(&self.message, self.hint.as_deref());
     }
@@ -84,28 +91,16 @@ impl From<ClientError> for CliError {
             _ if error.applied() == WasApplied::No => Exit::Error,
             _ => Exit::Unknown,
         };
-        // The answer of a server stays on one line, so that it cannot imitate a message of this program.
+        // Keep the server's text on one line, so that it cannot imitate another message.
         let mut message = plain(&error.to_string()).into_owned();
         if let ClientError::Refused { problem, .. } = &error {
             message.push_str(&errors(problem));
         }
-        CliError { exit, message, hint: hint(&error) }
+        CliError { exit, message, hint: hints::for_error(&error, None) }
     }
 }
 
-fn hint(error: &ClientError) -> Option<String> {
-    if let ClientError::NotAccepted { failures, .. } = error
-        && let Some(AttemptError {
-            kind: AttemptErrorKind::ConnectionRefused | AttemptErrorKind::Unreachable(_),
-            ..
-        }) = failures.first()
-    {
-        return Some("is `quorate dev` or `quorate server` running? Set the address with --endpoint or QUORATE_ENDPOINTS".to_owned());
-    }
-    error.hint().map(for_command_line)
-}
-
-/// Joins the validation errors of a machine definition into one text. The server has already formatted each error.
+/// The errors of an invalid definition, as rendered by the server.
 fn errors(problem: &Problem) -> String {
     problem.errors.iter().map(|error| format!("\n\n{}", error.rendered.trim_end())).collect()
 }
@@ -175,18 +170,9 @@ mod tests {
         }
     }
 
-    /// Regression test: the message said "nothing was changed" twice.
     #[test]
-    fn a_write_that_was_not_accepted_says_once_that_nothing_was_changed() {
-        for detail in ["no leader is known", "no leader is known: nothing was changed"] {
-            let problem = Box::new(Problem::new(ProblemCode::NoLeader, detail, "wait"));
-            let failure = quorate_client::AttemptError {
-                endpoint: "n:1".into(),
-                kind: AttemptErrorKind::Problem(503, problem),
-            };
-            let error = ClientError::NotAccepted { attempts: 1, failures: vec![failure] };
-            let told = CliError::from_write(error).message.to_lowercase();
-            assert_eq!(told.matches("nothing was changed").count(), 1, "{told}");
-        }
+    fn an_unaccepted_write_says_that_it_was_not_applied() {
+        let problem = Problem::new(ProblemCode::NoLeader, "no leader", "wait");
+        assert_eq!(CliError::from_write(problem.into()).message, "not applied: the cluster: no leader");
     }
 }

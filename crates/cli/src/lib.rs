@@ -1,14 +1,12 @@
-//! quorate-cli: the code of the program `quorate`. It parses the command line, runs one command and returns its exit code.
+//! The `quorate` binary: parses the command line, runs one command and returns its exit code.
 //!
-//! This crate knows nothing of consensus or of the meaning of a machine definition. It leaves both to the crates `client`, `server` and `machine`.
-//!
-//! Reading order: `args` (every command and flag), this file (calls the function for each command), `commands`, `import`.
+//! `commands` has the command tree, with one module per command. `dev` and `import` are the two large commands. `output` prints results, `error` and `hints` report errors, and `options` has the global flags. Consensus and the semantics of definitions live in other crates.
 
-mod advice;
 mod commands;
 mod context;
 mod dev;
 mod error;
+mod hints;
 mod import;
 mod options;
 mod output;
@@ -32,10 +30,9 @@ pub fn run() -> ExitCode {
     let Cli { global, command } = match parsed {
         Ok(args) => args,
         Err(error) if error.use_stderr() => {
-            // Do not let `clap` print the error: the message quotes the user's arguments, which may contain terminal escape sequences. The code below
-            // escapes them before it prints the message.
+            // The message quotes the user's arguments, which may contain terminal escape sequences, so print it through `stderr`, which escapes them.
             let text =
-                error.render().to_string().replace("invalid digit found in string", "write a whole number");
+                error.render().to_string().replace("invalid digit found in string", "expected an integer");
             match text.trim_end().strip_prefix("error: ") {
                 Some(what) => CliError::usage(what).report(),
                 None => note(text.trim_end()),
@@ -47,11 +44,11 @@ pub fn run() -> ExitCode {
     let runtime = tokio::runtime::Builder::new_multi_thread().enable_all().build();
     let ran = match runtime {
         Ok(runtime) => {
-            // Box the future, so that its code is not compiled again for each tokio scheduler. This makes a clean build 15 s faster.
+            // Boxing avoids compiling the future once per Tokio scheduler.
             let run: Pin<Box<dyn Future<Output = _>>> = Box::pin(commands::run(&global, command));
             runtime.block_on(run)
         }
-        Err(error) => Err(CliError::new(Exit::Error, format!("cannot start threads: {error}"))),
+        Err(error) => Err(CliError::new(Exit::Error, format!("cannot start the async runtime: {error}"))),
     };
     let exit = ran.unwrap_or_else(|failure| {
         failure.report();

@@ -1,7 +1,6 @@
-//! The program `quorate`. Its code is in the library of this package, to shorten a clean build. Cargo can start to compile a library while it still
-//! compiles the server. It starts to compile a program only after all dependencies are complete.
+//! The `quorate` binary. Its code is in the library target, which Cargo can start compiling before the dependencies have finished.
 
-/// mimalloc is faster here than the allocator of the C library, because most allocations are freed by another thread.
+/// Most allocations are freed on another thread, which mimalloc handles better than the system allocator.
 #[global_allocator]
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 

@@ -17,7 +17,6 @@ pub(crate) enum SignalRequest {
     Status,
 }
 
-/// The signals that the program handles.
 pub(crate) struct Signals {
     interrupt: tokio::signal::unix::Signal,
     terminate: tokio::signal::unix::Signal,
@@ -26,11 +25,12 @@ pub(crate) struct Signals {
 }
 
 impl Signals {
-    /// Installs handlers for SIGINT, SIGTERM, SIGHUP and SIGUSR1. Without a handler, each of these signals would end the process.
+    /// Installs handlers for SIGINT, SIGTERM, SIGHUP and SIGUSR1, which would otherwise kill the process.
     pub(crate) fn new() -> Result<Signals, CliError> {
         let listen = |kind| {
-            signal(kind)
-                .map_err(|error| CliError::new(Exit::Error, format!("cannot listen for signals: {error}")))
+            signal(kind).map_err(|error| {
+                CliError::new(Exit::Error, format!("cannot install signal handlers: {error}"))
+            })
         };
         Ok(Signals {
             interrupt: listen(SignalKind::interrupt())?,
@@ -61,8 +61,8 @@ impl Signals {
     }
 }
 
-/// Ends the process after a second signal. Acknowledged writes are on the disks already.
+/// Exits after a second signal. This is safe, because acknowledged writes are already on disk.
 pub(crate) fn exit_now() -> ! {
-    note("stopped at once by the second signal");
+    note("received a second signal; exiting immediately");
     std::process::exit(i32::from(Exit::Error.code()))
 }

@@ -1,4 +1,4 @@
-//! Tells the user why a command is still waiting, so that the user can decide whether to wait or to repair the cluster.
+//! Fetches the cluster status from all endpoints, and uses it to explain why a command is stalled.
 
 use std::net::SocketAddr;
 use std::time::Duration;
@@ -12,55 +12,49 @@ use tokio::task::JoinSet;
 
 use crate::output::stderr::note;
 
-/// After this time without an answer, the program asks the nodes for their status to explain the delay.
+/// How long a command may wait before the reason is looked up.
 const STALL_THRESHOLD: Duration = Duration::from_secs(1);
-/// The timeout of a status request. It exceeds the one second for which a node waits for the status of its peers.
+/// Longer than the second that a node waits for its peers.
 const STATUS_TIMEOUT: Duration = Duration::from_millis(1_500);
-/// The interval between two checks of whether the client is waiting for an answer.
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
-/// The maximum number of endpoints that are asked.
 const MAX_ENDPOINTS: usize = 16;
 
-/// Tells the user why a command is waiting. If `client` gets no answer for a second, this task asks the endpoints for the cluster status and prints
-/// the cause of the delay to stderr. It prints at most one message for each wait.
+/// Prints the likely cause to stderr, once per stall, whenever `client` gets no response for [`STALL_THRESHOLD`].
 pub(crate) async fn report_stalls(client: Client, config: ClientConfig, timeout: Duration) {
-    let waits = || client.waiting_time().is_some_and(|time| time >= STALL_THRESHOLD);
+    let is_stalled = || client.waiting_time().is_some_and(|time| time >= STALL_THRESHOLD);
     let timeout = humantime::format_duration(timeout);
     loop {
-        while !waits() {
+        while !is_stalled() {
             tokio::time::sleep(POLL_INTERVAL).await;
         }
         let responses = fetch_statuses(&config, STATUS_TIMEOUT).await;
-        if responses.iter().all(has_no_listener) {
-            // All endpoints refuse connections, so most commands will soon fail and report that. Delay the "waiting" message, so that the user is not
-            // told twice.
+        if responses.iter().all(is_refused) {
+            // Most commands are about to fail with the same message, so do not print it twice.
             tokio::time::sleep(STALL_THRESHOLD).await;
         }
-        // Check again: the waiting command may have got its answer while this task asked the nodes for their status.
-        if waits() {
+        // The response may have arrived in the meantime.
+        if is_stalled() {
             let reason = reason(&responses);
-            note(&format!("waiting: {reason} (the command gives up after {timeout}, see --timeout)"));
+            note(&format!("waiting: {reason} (giving up after {timeout}; see --timeout)"));
         }
-        while waits() {
+        while is_stalled() {
             tokio::time::sleep(POLL_INTERVAL).await;
         }
     }
 }
 
-fn has_no_listener(answer: &StatusResult) -> bool {
-    let Err(ClientError::NotAccepted { failures, .. }) = answer else { return false };
+fn is_refused(response: &StatusResult) -> bool {
+    let Err(ClientError::NotAccepted { failures, .. }) = response else { return false };
     failures.iter().all(|failure| failure.kind == AttemptErrorKind::ConnectionRefused)
 }
 
-/// The answer of one endpoint to a request for the cluster status.
 pub(crate) type StatusResult = Result<ClusterStatus, ClientError>;
 
-/// The cluster statuses of the successful `responses`.
 pub(crate) fn statuses(responses: &[StatusResult]) -> Vec<ClusterStatus> {
-    responses.iter().filter_map(|answer| answer.as_ref().ok().cloned()).collect()
+    responses.iter().filter_map(|response| response.as_ref().ok().cloned()).collect()
 }
 
-/// The time to add to a short timeout if endpoints need a DNS lookup. The system resolver takes 5 s to give up on a name server.
+/// Extra time for short timeouts if any endpoint needs DNS: the resolver takes 5 s to give up on a name server.
 pub(crate) fn lookup_time(config: &ClientConfig) -> Duration {
     let is_local_or_ip =
         |address: &str| address.starts_with("localhost:") || address.parse::<SocketAddr>().is_ok();
@@ -68,17 +62,17 @@ pub(crate) fn lookup_time(config: &ClientConfig) -> Duration {
     Duration::from_secs(if needs_lookup { 6 } else { 0 })
 }
 
-/// Asks all endpoints for the status of the cluster, at the same time and each once.
+/// Fetches the cluster status from all endpoints concurrently, without retries.
 pub(crate) async fn fetch_statuses(config: &ClientConfig, timeout: Duration) -> Vec<StatusResult> {
-    let mut asked = JoinSet::new();
+    let mut requests = JoinSet::new();
     for endpoint in config.endpoints.iter().take(MAX_ENDPOINTS) {
         let Ok(client) = node_client(config, endpoint.clone(), timeout) else { continue };
-        asked.spawn(async move { client.cluster().await });
+        requests.spawn(async move { client.cluster().await });
     }
-    asked.join_all().await
+    requests.join_all().await
 }
 
-/// A client of one node, with the certificates and the token of `config`. It sends each call once.
+/// A client for a single node, without retries.
 pub(crate) fn node_client(
     config: &ClientConfig,
     endpoint: Endpoint,
@@ -89,22 +83,22 @@ pub(crate) fn node_client(
     Client::new(config)
 }
 
-/// The most probable reasons for the missing answer.
+/// The most likely causes of a stall.
 fn reason(responses: &[StatusResult]) -> String {
     let statuses = statuses(responses);
     let Some(best) = best(&statuses) else { return no_response(responses) };
     let leader = best.leader.filter(|_| best.lost_leader().is_none());
-    let leader = leader.map(|leader| format!("node {leader} leads and has not answered yet"));
+    let leader = leader.map(|leader| format!("node {leader} is the leader but has not responded yet"));
     let problems = findings(&statuses).into_iter().map(|finding| finding.what);
     leader.into_iter().chain(problems).collect::<Vec<_>>().join("; ")
 }
 
-/// Why no endpoint has answered.
+/// Describes the errors when no endpoint has responded.
 pub(crate) fn no_response(responses: &[StatusResult]) -> String {
-    let failures = responses.iter().filter_map(|answer| Some(answer.as_ref().err()?.to_string()));
+    let failures = responses.iter().filter_map(|response| Some(response.as_ref().err()?.to_string()));
     let mut failures = failures.collect::<Vec<_>>();
     failures.sort();
-    format!("no node answers: {}", failures.join("; "))
+    format!("no node responded: {}", failures.join("; "))
 }
 
 #[cfg(test)]
@@ -128,21 +122,21 @@ mod tests {
     #[test]
     fn the_reason_names_the_leader_and_the_nodes_that_are_not_reached() {
         let cut_off = status(None, &[3], &[1, 2]);
-        let told = reason(&[Ok(cut_off.clone()), Ok(status(None, &[1, 2], &[3]))]);
-        assert!(told.starts_with("there is no leader, but 2 of 3 voters can"), "{told}");
+        let text = reason(&[Ok(cut_off.clone()), Ok(status(None, &[1, 2], &[3]))]);
+        assert!(text.starts_with("there is no leader, but 2 of 3 voters can"), "{text}");
         assert!(
-            told.ends_with("; node 3 is running, but the other nodes cannot reach it: refused"),
-            "{told}"
+            text.ends_with("; node 3 is running, but the other nodes cannot reach it: refused"),
+            "{text}"
         );
-        let told = reason(&[Ok(cut_off), Ok(status(Some(2), &[1, 2, 3], &[]))]);
-        assert_eq!(told, "node 2 leads and has not answered yet");
+        let text = reason(&[Ok(cut_off), Ok(status(Some(2), &[1, 2, 3], &[]))]);
+        assert_eq!(text, "node 2 is the leader but has not responded yet");
     }
 
-    /// Regression test: the message said "node 2 leads and has not answered yet" about a dead leader, before the other nodes had noticed its failure.
+    /// Regression test: the message said "node 2 is the leader but has not responded yet" about a dead leader, before the other nodes had noticed its failure.
     #[test]
     fn a_leader_that_is_not_reached_does_not_lead() {
-        let told = reason(&[Ok(status(Some(2), &[1, 3], &[2]))]);
-        assert!(told.starts_with("the leader, node 2, is not responding"), "{told}");
-        assert!(!told.contains("leads"), "{told}");
+        let text = reason(&[Ok(status(Some(2), &[1, 3], &[2]))]);
+        assert!(text.starts_with("the leader, node 2, is not responding"), "{text}");
+        assert!(!text.contains("is the leader but"), "{text}");
     }
 }

@@ -2,7 +2,7 @@
 
 use crate::error::CliError;
 
-/// A parsed `MACHINE/ID` argument, which names one instance of a state machine.
+/// An instance, named on the command line as `MACHINE/ID`.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(crate) struct Target {
     pub(crate) machine: String,
@@ -10,28 +10,27 @@ pub(crate) struct Target {
 }
 
 impl Target {
-    /// Parses a command-line argument of the form `MACHINE/ID`.
     pub(crate) fn parse(text: &str) -> Result<Target, CliError> {
         match split(text)? {
             (machine, Some(id)) => Ok(Target { machine, id }),
-            (machine, None) => Err(CliError::usage(format!("`{machine}` names a machine, but no instance"))
-                .hint(format!("write MACHINE/ID, as in {machine}/42"))),
+            (machine, None) => Err(CliError::usage(format!("missing instance id in `{machine}`"))
+                .hint(format!("use MACHINE/ID, e.g. {machine}/42"))),
         }
     }
 }
 
-/// Reads `MACHINE` or `MACHINE/ID`.
+/// Parses `MACHINE` or `MACHINE/ID`.
 pub(crate) fn split(text: &str) -> Result<(String, Option<String>), CliError> {
     let (machine, id) = match text.split_once('/') {
         Some((machine, id)) => (machine, Some(id)),
         None => (text, None),
     };
-    let wrong = |why: String| {
-        CliError::usage(format!("`{text}`: {why}")).hint("write MACHINE/ID, as in lifecycle/42")
+    let invalid = |reason: String| {
+        CliError::usage(format!("`{text}`: {reason}")).hint("use MACHINE/ID, e.g. lifecycle/42")
     };
-    quorate_machine::check_name(machine).map_err(wrong)?;
+    quorate_machine::check_name(machine).map_err(invalid)?;
     if let Some(id) = id {
-        quorate_machine::check_id(id).map_err(wrong)?;
+        quorate_machine::check_id(id).map_err(invalid)?;
     }
     Ok((machine.to_owned(), id.map(str::to_owned)))
 }

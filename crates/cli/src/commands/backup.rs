@@ -1,5 +1,4 @@
-//! `backup create` takes a backup of a running cluster, `verify` checks one, and `restore` makes a new cluster from one. A backup is the file of a snapshot.
-//! It is read and written in small parts, so its size does not matter.
+//! `quorate backup`: creates, verifies and restores backups. A backup is a snapshot file; it is always streamed.
 
 use std::fs::{File, Metadata};
 use std::io;
@@ -25,28 +24,28 @@ use crate::output::{Output, entry, number, timestamp};
 
 #[derive(clap::Subcommand, Debug)]
 pub(crate) enum BackupCommand {
-    /// Back up a running cluster; the backup has every write that was acknowledged before this command
+    /// Back up a running cluster, including every write acknowledged before this command
     Create {
-        /// The new file [default: quorate-TIME.backup]
+        /// Where to write the backup [default: quorate-TIME.backup]
         #[arg(long, value_name = "FILE")]
         file: Option<PathBuf>,
         /// Replace the file if it exists
         #[arg(long)]
         overwrite: bool,
     },
-    /// Check every byte of a backup, and show what it holds
+    /// Verify a backup's checksums and show a summary
     Verify {
-        /// The path of the backup file to check
+        /// The backup file
         file: PathBuf,
     },
-    /// Make a new cluster from a backup
+    /// Create a new cluster from a backup
     Restore {
-        /// The path of the backup file to restore
+        /// The backup file
         file: PathBuf,
-        /// The data directory to create for the first node of the new cluster. The directory must not exist yet
+        /// Data directory for the new cluster's first node; must not exist
         #[arg(long, value_name = "NEW-DIR")]
         data_dir: PathBuf,
-        /// The id of the first node; with TLS, one whose certificate you have [default: the lowest id of a voter in the backup]
+        /// Id of the first node; with TLS, one that you have a certificate for [default: the lowest voter id in the backup]
         #[arg(long)]
         id: Option<u64>,
     },
@@ -81,7 +80,7 @@ struct BackupSummary {
     instances: Option<u64>,
 }
 
-/// Runs `backup create`. It downloads into `FILE.part`, verifies that file, and only then renames it.
+/// Downloads to `FILE.part`, verifies it, and only then renames it.
 async fn create(
     context: &mut Context,
     global: &GlobalArgs,
@@ -91,8 +90,8 @@ async fn create(
     let timeout = global.timeout(DEFAULT_TIMEOUT)?;
     let path = file.unwrap_or_else(default_name);
     let check_name = || match path.exists() && !overwrite {
-        true => Err(CliError::new(Exit::Error, format!("{} exists already", path.display()))
-            .hint("name another file, or replace this one with --overwrite")),
+        true => Err(CliError::new(Exit::Error, format!("{} already exists", path.display()))
+            .hint("choose another file, or pass --overwrite")),
         false => Ok(()),
     };
     check_name()?;
@@ -102,14 +101,14 @@ async fn create(
     let locked = lock(&partial)?;
     let downloaded = download(context, &locked, &partial, timeout).await;
     let saved = downloaded.and_then(|()| {
-        // Accept every feature level: the backup is valid even if the cluster is newer than this program.
+        // The backup is valid even if the cluster is newer than this binary.
         let summary = read(&partial, Level::MAX)?;
         check_name()?;
         std::fs::rename(&partial, &path).map_err(|error| CliError::file(&path, "write", &error))?;
         Ok(summary)
     });
     let mut summary = saved.inspect_err(|_| {
-        // If the partial file cannot be removed, the next `backup create` with the same file name overwrites it.
+        // A leftover file is harmless: the next backup overwrites it.
         let _ = std::fs::remove_file(&partial);
     })?;
     let directory =
@@ -120,12 +119,10 @@ async fn create(
     show(&mut context.output, &summary)
 }
 
-/// Runs `backup verify`: checks the whole backup file and prints its summary.
 fn verify(output: &mut Output, path: &Path) -> Result<Exit, CliError> {
     show(output, &read(path, Level::supported_with(MAX_FEATURE_LEVEL))?)
 }
 
-/// Runs `backup restore`: creates the data directory of a new cluster from a backup file.
 fn restore(output: &mut Output, path: &Path, data_dir: &Path, id: Option<u64>) -> Result<Exit, CliError> {
     let checked = |id| {
         quorate::NodeId::checked(id).ok_or_else(|| CliError::usage(format!("--id {id}: invalid node id")))
@@ -142,8 +139,7 @@ fn restore(output: &mut Output, path: &Path, data_dir: &Path, id: Option<u64>) -
     show_cluster(
         output,
         &restored,
-        "It is a new cluster: the old one does not change, even if it still runs. Tokens that were \
-         revoked after the backup are valid again: `quorate token list` shows them.",
+        "This is a new cluster; the old one is unaffected. Tokens revoked after the backup are valid again: check `quorate token list`.",
     )
 }
 
@@ -165,12 +161,12 @@ fn lock(path: &Path) -> Result<File, CliError> {
         if error.kind() != io::ErrorKind::WouldBlock {
             return CliError::file(path, "write", &error);
         }
-        CliError::new(Exit::Error, format!("another call of this program writes {}", path.display()))
-            .hint("wait until it has ended, or name another file")
+        CliError::new(Exit::Error, format!("another process is writing {}", path.display()))
+            .hint("wait for it to finish, or choose another file")
     })
 }
 
-/// Writes the backup of a node to this file, durably.
+/// Downloads a backup into `file` and syncs it.
 async fn download(
     context: &Context,
     mut file: &File,
@@ -182,11 +178,11 @@ async fn download(
     let mut backup = tokio::select! {
         opened = &mut opening => opened?,
         () = tokio::time::sleep(REPORT_INTERVAL) => {
-            note("no data received yet: if the cluster is available, a node is first writing a snapshot to its disk");
+            note("no data received yet; the node may still be writing a snapshot");
             opening.await?
         }
     };
-    let mut progress = Progress::new("receiving", backup.bytes_left());
+    let mut progress = ByteProgress::new("receiving", backup.bytes_left());
     while let Some(bytes) = backup.next().await? {
         file.write_all(&bytes).map_err(failed)?;
         progress.add(bytes.len());
@@ -202,7 +198,7 @@ fn read(path: &Path, max_level: Level) -> Result<BackupSummary, CliError> {
     };
     let file = open().map_err(|error| unusable(&error))?;
     let (meta, cluster, bytes) = (file.meta().clone(), file.cluster(), file.name().bytes);
-    let mut end = TailBuffer { last: Vec::new(), progress: Progress::new("checking", Some(bytes)) };
+    let mut end = TailBuffer { last: Vec::new(), progress: ByteProgress::new("checking", Some(bytes)) };
     io::copy(&mut file.into_reader(), &mut end).map_err(|error| match error.downcast::<LogError>() {
         Ok(damage) => unusable(&damage),
         Err(error) => CliError::file(path, "read", &error),
@@ -225,7 +221,7 @@ fn read(path: &Path, max_level: Level) -> Result<BackupSummary, CliError> {
 fn unusable(error: &LogError) -> CliError {
     let failure = CliError::new(Exit::Error, error.to_string());
     if matches!(error, LogError::NewerFormat { .. } | LogError::LevelTooNew(_)) {
-        return failure.hint("the backup is too new for this program: use the version that made it");
+        return failure.hint("this backup requires a newer version of Quorate");
     }
     if matches!(error, LogError::Corrupt { .. }) {
         return failure.hint("use another backup, or copy this one again from its source");
@@ -256,10 +252,10 @@ fn show(output: &mut Output, summary: &BackupSummary) -> Result<Exit, CliError> 
     Ok(Exit::Ok)
 }
 
-/// A writer that keeps only the last bytes of a snapshot. These bytes say how many definitions and instances the snapshot contains.
+/// Keeps the last bytes of a snapshot, which hold the numbers of definitions and instances.
 struct TailBuffer {
     last: Vec<u8>,
-    progress: Progress,
+    progress: ByteProgress,
 }
 
 impl Write for TailBuffer {
@@ -276,42 +272,41 @@ impl Write for TailBuffer {
 }
 
 /// The progress on stderr: a bar on a terminal, otherwise a line every few seconds.
-struct Progress {
-    doing: &'static str,
+struct ByteProgress {
+    action: &'static str,
     bar: Option<ProgressBar>,
     bytes: u64,
     total: Option<u64>,
-    told: Instant,
+    reported_at: Instant,
 }
 
-impl Progress {
-    fn new(doing: &'static str, total: Option<u64>) -> Progress {
+impl ByteProgress {
+    fn new(action: &'static str, total: Option<u64>) -> ByteProgress {
         let bar = std::io::stderr().is_terminal().then(|| {
             let bar = ProgressBar::new(total.unwrap_or_default());
             let style =
                 ProgressStyle::with_template("{msg:9}  {bar:40} {bytes:>12} of {total_bytes}  {eta} left");
-            // If the template of the progress bar is invalid, use the default style instead of failing.
             bar.set_style(style.unwrap_or_else(|_| ProgressStyle::default_bar()));
-            bar.set_message(doing);
+            bar.set_message(action);
             bar
         });
         set_bar(bar.as_ref());
-        Progress { doing, bar, bytes: 0, total, told: Instant::now() }
+        ByteProgress { action, bar, bytes: 0, total, reported_at: Instant::now() }
     }
 
     fn add(&mut self, bytes: usize) {
         self.bytes += bytes as u64;
         if let Some(bar) = &self.bar {
             bar.set_position(self.bytes);
-        } else if self.told.elapsed() >= REPORT_INTERVAL {
-            self.told = Instant::now();
+        } else if self.reported_at.elapsed() >= REPORT_INTERVAL {
+            self.reported_at = Instant::now();
             let total = self.total.map_or(String::new(), |total| format!(" of {}", number(total)));
-            note(&format!("{}: {}{total} bytes", self.doing, number(self.bytes)));
+            note(&format!("{}: {}{total} bytes", self.action, number(self.bytes)));
         }
     }
 }
 
-impl Drop for Progress {
+impl Drop for ByteProgress {
     fn drop(&mut self) {
         if let Some(bar) = self.bar.take() {
             bar.finish_and_clear();
@@ -320,7 +315,7 @@ impl Drop for Progress {
     }
 }
 
-/// The name of a backup without `--file`: the present time, without colons, which some file systems refuse.
+/// A name with the current time, minus the colons that some file systems refuse.
 fn default_name() -> PathBuf {
     let now = humantime::format_rfc3339_seconds(SystemTime::now()).to_string();
     PathBuf::from(format!("quorate-{}.backup", now.replace(':', "")))
@@ -328,8 +323,7 @@ fn default_name() -> PathBuf {
 
 /// The default idle timeout of a download. It is long, because a node may write a snapshot of many GiB before it sends the first byte.
 const DEFAULT_TIMEOUT: Duration = Duration::from_secs(600);
-/// The interval between two lines about the progress.
+/// How often progress is printed when stderr is not a terminal.
 const REPORT_INTERVAL: Duration = Duration::from_secs(5);
-/// The number of bytes that the writer `TailBuffer` buffers from the end of a downloaded snapshot. They must include the snapshot's last record, which has
-/// the numbers of definitions and instances.
+/// Enough for the last record of a snapshot.
 const TAIL_BYTES: usize = 64;

@@ -1,4 +1,4 @@
-//! The commands of `cluster`: the status of the nodes, changes of the membership, and the transfer of the leadership.
+//! `quorate cluster`: status, membership changes and leadership transfer.
 
 use quorate_api::cluster::{AddMember, ClusterStatus, Member, MemberChanged};
 use quorate_api::diagnosis::findings;
@@ -12,36 +12,36 @@ use crate::output::{OutputFormat, number, pluralize};
 
 #[derive(clap::Subcommand, Debug)]
 pub(crate) enum ClusterCommand {
-    /// Show the state of every node
+    /// Show the status of every node
     Status,
-    /// Add a node, which you start with `quorate server --join`; it becomes a voter when it has caught up
+    /// Add a node; it becomes a voter once it has started and caught up
     Add {
-        /// The address at which the other nodes reach the new node
+        /// The new node's peer address
         #[arg(value_name = "HOST:PORT")]
         peer: String,
-        /// The node id, higher than every id that was ever used [default: the next one]
+        /// The new node's id; must be higher than any id used before [default: the next one]
         #[arg(long, value_name = "N")]
         id: Option<u64>,
-        /// Add the node as a learner: it has no vote until it is promoted
+        /// Add the node as a learner, which does not vote until it is promoted
         #[arg(long)]
         learner: bool,
-        /// The voter that the new node replaces when it has caught up; the new node needs another address
+        /// Remove this voter once the new node has caught up; the two need different addresses
         #[arg(long, value_name = "NODE", conflicts_with = "learner")]
         replaces: Option<u64>,
     },
-    /// Make a learner a voter when it has caught up
+    /// Promote a learner to voter once it has caught up
     Promote {
         /// The node id
         node: u64,
     },
-    /// Remove a node forever; its id is never used again
+    /// Remove a node permanently; its id is never reused
     Remove {
         /// The node id
         node: u64,
     },
-    /// Make another node the leader; do this before you stop the leader, so that writes do not wait for an election
+    /// Transfer leadership, e.g. before stopping the leader, to avoid an election
     Transfer {
-        /// The next leader [default: the leader chooses the node that is ready first]
+        /// The new leader [default: the voter that is ready first]
         node: Option<u64>,
     },
 }
@@ -61,7 +61,7 @@ pub(crate) async fn run(context: &mut Context, command: ClusterCommand) -> Resul
     }
 }
 
-/// `cluster status`. If some nodes do not answer, there is a warning. The command fails only if no node answers.
+/// Fails only if no node responds; missing nodes are warnings.
 async fn status(context: &mut Context) -> Result<Exit, CliError> {
     let status = context.client.cluster().await?;
     match context.output.format {
@@ -73,27 +73,23 @@ async fn status(context: &mut Context) -> Result<Exit, CliError> {
         OutputFormat::Table => table(context, &status)?,
     }
     for endpoint in context.client.removed_endpoints() {
-        warn(&format!(
-            "{endpoint}: this node was removed from the cluster: stop it, and remove it from the list of endpoints"
-        ));
+        warn(&format!("{endpoint} was removed from the cluster; stop it and remove it from your endpoints"));
     }
     let findings = findings(std::slice::from_ref(&status));
     findings.iter().for_each(|finding| warn(&finding.what));
     if !findings.is_empty() {
-        note("`quorate doctor` says what to do");
+        note("run `quorate doctor` for advice");
     }
     Ok(if status.members.is_empty() { Exit::Unavailable } else { Exit::Ok })
 }
 
-/// Runs `cluster add`: adds a node, and prints its id and the command that starts it.
 async fn add(context: &mut Context, add: &AddMember) -> Result<Exit, CliError> {
     let added = context.client.add_member(add).await.map_err(CliError::from_write)?;
-    // Warn the user that the new node must support the cluster's feature level: this command does not contact the new node. If the request for the
-    // cluster status fails, skip the warning, because the node has already been added.
+    // The new node has not been contacted, so its version is unknown. It has been added, so a failed status request only skips the warning.
     let levels = context.client.cluster().await.map(|status| status.members).unwrap_or_default();
     if let Some(level) = levels.iter().filter_map(|member| member.feature_level).max() {
         warn(&format!(
-            "start node {} with the same version of the program as the other nodes: it must understand feature level {level}",
+            "node {} must support feature level {level}; use the same version of Quorate as on the other nodes",
             added.id
         ));
     }
@@ -107,25 +103,22 @@ async fn add(context: &mut Context, add: &AddMember) -> Result<Exit, CliError> {
     let (id, peer) = (added.id, &add.peer);
     let member = context.client.endpoints().first().map(Endpoint::authority).unwrap_or_default();
     note(&format!(
-        "start the node: quorate server --join {member} --id {id} --listen-peer {peer} --listen-api HOST:PORT --data-dir EMPTY-DIRECTORY\n\
-         if node {id} has run before, it needs its old data directory; if that directory is lost, add a new node with --replaces {id}"
+        "start the node with: quorate server --join {member} --id {id} --listen-peer {peer} --listen-api HOST:PORT --data-dir EMPTY-DIR\nif node {id} has run before, it needs its old data directory; if that is lost, add a new node with --replaces {id}"
     ));
     Ok(Exit::Ok)
 }
 
-/// Runs `cluster promote`: the learner becomes a voter when it has caught up.
 async fn promote(context: &mut Context, node: u64) -> Result<Exit, CliError> {
     let changed = context.client.promote_member(node).await.map_err(CliError::from_write)?;
-    tell(context, &changed, "is a voter, or becomes a voter when it has caught up")
+    print_change(context, &changed, "was promoted; it votes as soon as it has caught up")
 }
 
-/// Runs `cluster remove`: removes a node from the membership. Afterwards the node can be stopped.
 async fn remove(context: &mut Context, node: u64) -> Result<Exit, CliError> {
     let changed = context.client.remove_member(node).await.map_err(CliError::from_write)?;
-    tell(context, &changed, "is removed: stop it, and delete its data")
+    print_change(context, &changed, "was removed; stop it and delete its data")
 }
 
-fn tell(context: &mut Context, changed: &MemberChanged, what: &str) -> Result<Exit, CliError> {
+fn print_change(context: &mut Context, changed: &MemberChanged, what: &str) -> Result<Exit, CliError> {
     match context.output.format {
         OutputFormat::Json | OutputFormat::Jsonl => context.output.value(changed)?,
         OutputFormat::Table => context.output.line(&format!("n{} {what}", changed.id))?,
@@ -133,7 +126,7 @@ fn tell(context: &mut Context, changed: &MemberChanged, what: &str) -> Result<Ex
     Ok(Exit::Ok)
 }
 
-/// `cluster transfer`. It fails if another node than the chosen one became the leader.
+/// Fails if a node other than the requested one became the leader.
 async fn transfer(context: &mut Context, node: Option<u64>) -> Result<Exit, CliError> {
     let now = match node {
         Some(node) => context.client.transfer_leadership_to(node).await,
@@ -148,7 +141,7 @@ async fn transfer(context: &mut Context, node: Option<u64>) -> Result<Exit, CliE
         }
     }
     if node.is_some_and(|node| node != now.leader) {
-        warn("another node won an election that began at the same time: ask again");
+        warn("another node won a concurrent election; try again");
         return Ok(Exit::Unavailable);
     }
     Ok(Exit::Ok)
@@ -172,7 +165,7 @@ fn table(context: &mut Context, status: &ClusterStatus) -> Result<(), CliError> 
     ];
     let mut rows = status.members.iter().map(|member| (member.id, row(member))).collect::<Vec<_>>();
     rows.extend(status.failed.iter().map(|failed| {
-        let mut row = vec![format!("n{}", failed.id), "not reached".to_owned()];
+        let mut row = vec![format!("n{}", failed.id), "unreachable".to_owned()];
         row.resize(head.len(), String::new());
         row[11] = failed.peer.clone().unwrap_or_default();
         (failed.id, row)
@@ -215,7 +208,7 @@ fn row(member: &Member) -> Vec<String> {
         (Some(one), None) | (None, Some(one)) => format!("{} us", number(one)),
         (None, None) => String::new(),
     };
-    let rests = if member.rests { " (rests)" } else { "" };
+    let rests = if member.rests { " (yielding)" } else { "" };
     let priority = member.priority.map(|priority| format!("{priority}{rests}")).unwrap_or_default();
     vec![
         format!("n{}", member.id),

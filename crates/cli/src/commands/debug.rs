@@ -1,5 +1,4 @@
-//! `debug zip`: one archive for the report of a problem, with the status, the settings and the metrics of all nodes. The nodes mask secrets in their
-//! settings, so the archive has none.
+//! `quorate debug zip`: collects the status, settings and metrics of all nodes for a bug report. The nodes mask secrets themselves.
 
 use std::collections::BTreeMap;
 use std::fs::File;
@@ -25,7 +24,7 @@ use crate::status::{lookup_time, node_client};
 
 #[derive(clap::Subcommand, Debug)]
 pub(crate) enum DebugCommand {
-    /// Write the status, the settings and the metrics of all nodes into one archive, without secrets
+    /// Write the status, settings and metrics of all nodes to a zip file, without secrets
     Zip {
         /// The archive to create [default: quorate-debug-TIME.zip]
         #[arg(long, value_name = "FILE")]
@@ -33,12 +32,11 @@ pub(crate) enum DebugCommand {
     },
 }
 
-/// The content of the diagnostic archive that `quorate debug zip` writes.
 #[derive(Default)]
 struct Archive {
-    /// The text of each file, by its name.
+    /// File contents by name.
     files: BTreeMap<String, String>,
-    /// The nodes and files that could not be collected for the archive, each with the reason.
+    /// What could not be collected, and why.
     missing: Vec<String>,
 }
 
@@ -61,26 +59,26 @@ pub(crate) async fn run(
     let responses = fetch_cluster_statuses(&config, timeout).await;
     let diagnosis = Diagnosis::new(&responses);
     if diagnosis.status.is_none() {
-        let none = diagnosis.findings.into_iter().next().expect("without an answer there is one finding");
+        let none = diagnosis.findings.into_iter().next().expect("no response is always a finding");
         return Err(CliError::new(Exit::Unavailable, none.what).hint(none.action));
     }
     let mut archive = Archive::default();
     archive.add("diagnosis.json", Ok(json(&diagnosis)));
 
     // Merge the member lists from all nodes that answered, because the list of a partitioned node may be incomplete.
-    let statuses = responses.iter().filter_map(|answer| answer.as_ref().ok());
+    let statuses = responses.iter().filter_map(|response| response.as_ref().ok());
     let members = statuses.flat_map(|status| &status.members).map(|member| (member.id, member.api.clone()));
     let members = members.collect::<BTreeMap<_, _>>();
-    let mut asked = JoinSet::new();
+    let mut requests = JoinSet::new();
     for (id, api) in &members {
         let client = api.as_deref().map(|api| node_client(&config, Endpoint::parse(api)?, timeout));
         match client {
-            Some(Ok(client)) => drop(asked.spawn(collect(*id, client))),
+            Some(Ok(client)) => drop(requests.spawn(collect(*id, client))),
             Some(Err(error)) => archive.missing.push(format!("node {id}: {error}")),
-            None => archive.missing.push(format!("node {id}: its address for clients is unknown")),
+            None => archive.missing.push(format!("node {id}: client address unknown")),
         }
     }
-    for node in asked.join_all().await {
+    for node in requests.join_all().await {
         archive.files.extend(node.files);
         archive.missing.extend(node.missing);
     }
@@ -89,7 +87,7 @@ pub(crate) async fn run(
         failed.filter(|failed| !members.contains_key(&failed.id)).map(|failed| (failed.id, failed)).collect();
     archive.missing.extend(silent.into_values().map(|MemberFailed { id, peer, reason, .. }| {
         let place = peer.as_ref().map(|peer| format!(" at {peer}")).unwrap_or_default();
-        format!("node {id}{place} did not answer: {reason}")
+        format!("node {id}{place} did not respond: {reason}")
     }));
     archive.missing.sort();
     archive.missing.iter().for_each(|missing| warn(missing));
@@ -102,10 +100,7 @@ pub(crate) async fn run(
     archive.write(&file).map_err(|error| CliError::file(&file, "write", &error))?;
     let files = archive.files.keys().collect();
     if output.is_table() {
-        output.line(&format!(
-            "{}: the status, the settings and the metrics of the nodes, without secrets",
-            file.display()
-        ))?;
+        output.line(&format!("wrote {} (status, settings and metrics; no secrets)", file.display()))?;
     } else {
         output.value(&ArchiveJson { file: &file, files, missing: &archive.missing })?;
     }

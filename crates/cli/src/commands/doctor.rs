@@ -1,4 +1,4 @@
-//! `why`: the problems of the cluster in plain words, each with advice. The rules that find the problems are in `quorate_api::diagnosis`.
+//! `quorate doctor`: lists the problems of a cluster, with advice. It compares the views of all nodes, because no single node sees every problem. The rules are in `quorate_api::diagnosis`.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -18,7 +18,7 @@ use crate::output::stderr::warn;
 use crate::output::{Output, OutputFormat, number};
 use crate::status::{StatusResult, fetch_statuses, lookup_time, no_response, node_client, statuses};
 
-/// The default timeout of a status request. It exceeds the one second for which a node waits for the status of its peers.
+/// Longer than the second that a node waits for its peers.
 pub(crate) const TIMEOUT: Duration = Duration::from_secs(3);
 
 /// Asks all endpoints for the cluster status, and then the other members that they name.
@@ -28,7 +28,7 @@ pub(crate) const TIMEOUT: Duration = Duration::from_secs(3);
 pub(crate) async fn fetch_cluster_statuses(config: &ClientConfig, timeout: Duration) -> Vec<StatusResult> {
     let mut responses = fetch_statuses(config, timeout).await;
     let known = statuses(&responses);
-    let mut unasked = BTreeMap::new();
+    let mut remaining = BTreeMap::new();
     for status in &known {
         // A member that is not reached may belong to another cluster, which is worth finding out.
         let failed = status.failed.iter().map(|failed| (failed.id, &failed.api, None));
@@ -36,14 +36,14 @@ pub(crate) async fn fetch_cluster_statuses(config: &ClientConfig, timeout: Durat
         for (id, api, cluster) in failed.chain(reached) {
             if let Some(endpoint) = api.as_deref().and_then(|api| Endpoint::parse(api).ok())
                 && known.iter().all(|status| status.node != Some(id))
-                && config.endpoints.iter().all(|asked| asked.authority() != endpoint.authority())
+                && config.endpoints.iter().all(|requests| requests.authority() != endpoint.authority())
             {
-                unasked.insert(id, (endpoint, cluster));
+                remaining.insert(id, (endpoint, cluster));
             }
         }
     }
     let mut requests = JoinSet::new();
-    for (id, (endpoint, cluster)) in unasked {
+    for (id, (endpoint, cluster)) in remaining {
         let Ok(client) = node_client(config, endpoint, timeout) else { continue };
         requests.spawn(async move {
             let status = client.cluster().await.ok()?;
@@ -57,22 +57,20 @@ pub(crate) async fn fetch_cluster_statuses(config: &ClientConfig, timeout: Durat
 /// The result of `quorate doctor`: the problems of the cluster, and its status.
 #[derive(Serialize)]
 pub(crate) struct Diagnosis {
-    /// True if `quorate doctor` found no problem in the cluster.
     healthy: bool,
     /// The problems of the cluster, the most serious first.
     pub(crate) findings: Vec<Finding>,
-    /// The most complete cluster status among the answers of the nodes.
+    /// The most complete status that any node returned.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) status: Option<ClusterStatus>,
 }
 
 impl Diagnosis {
-    /// Finds the problems in the status answers of the nodes. If no node has answered, that is the only problem.
     pub(crate) fn new(responses: &[StatusResult]) -> Diagnosis {
         let statuses = statuses(responses);
         let mut findings = diagnosis::findings(&statuses);
         if statuses.is_empty() {
-            let action = "start the nodes, or name the right addresses with --endpoint".to_owned();
+            let action = "start the nodes, or pass the right addresses with --endpoint".to_owned();
             findings.push(Finding {
                 code: FindingCode::NoAnswer,
                 node: None,
@@ -84,14 +82,12 @@ impl Diagnosis {
         let is_missing =
             |code| matches!(code, FindingCode::NoAnswer | FindingCode::NotReached | FindingCode::Rejected);
         if !findings.iter().any(|finding| is_missing(finding.code)) {
-            findings.extend(responses.iter().filter_map(|answer| answer.as_ref().err()).map(|error| {
+            findings.extend(responses.iter().filter_map(|response| response.as_ref().err()).map(|error| {
                 Finding {
                     code: FindingCode::EndpointFailed,
                     node: None,
-                    what: format!("an endpoint gives no status: {error}"),
-                    action:
-                        "repair the access of clients to this node, or remove it from the list of endpoints"
-                            .to_owned(),
+                    what: format!("an endpoint returned no status: {error}"),
+                    action: "restore client access to this node, or remove it from your endpoints".to_owned(),
                 }
             }));
             findings.sort_by_key(|finding| (finding.code, finding.node));
@@ -114,14 +110,14 @@ pub(crate) async fn run(output: &mut Output, global: &GlobalArgs) -> Result<Exit
                 output.line(&format!("{number}. {}\n   {}", plain(&finding.what), finding.action))?;
             }
             if let Some(status) = status.as_ref().filter(|_| *healthy) {
-                output.line(&figures(status))?;
+                output.line(&healthy_summary(status))?;
             }
         }
     }
     if status.is_some() && findings.iter().all(|finding| finding.code != FindingCode::EndpointFailed) {
         responses
             .iter()
-            .filter_map(|answer| answer.as_ref().err())
+            .filter_map(|response| response.as_ref().err())
             .for_each(|error| warn(&error.to_string()));
     }
     Ok(match findings.first() {
@@ -131,13 +127,11 @@ pub(crate) async fn run(output: &mut Output, global: &GlobalArgs) -> Result<Exit
     })
 }
 
-/// Formats the summary for a healthy cluster: its leader, its size, the commit index and the fsync time.
-fn figures(status: &ClusterStatus) -> String {
+fn healthy_summary(status: &ClusterStatus) -> String {
     let leader = status.members.iter().find(|member| status.leader == Some(member.id));
     let (commit, p99) = leader.map_or((0, 0), |leader| (leader.commit, leader.fsync_p99_us.unwrap_or(0)));
     format!(
-        "no problem found: node {} leads, all {} nodes answer, {} entries are committed, and 99% of the \
-         leader's fsyncs took up to {} us",
+        "no problems found: node {} is the leader, {} nodes are reachable, the commit index is {}, and the leader's p99 fsync latency is {} us",
         status.leader.unwrap_or(0),
         status.members.len(),
         number(commit),

@@ -22,18 +22,17 @@ use crate::options::GlobalArgs;
 use crate::output::Output;
 use crate::{dev, import};
 
-/// The start of `--help`.
 const EXAMPLES: &str = "\
 Examples:
-  quorate dev                                   a cluster of three nodes in this terminal
-  quorate create lifecycle/job-1                an instance of the built-in machine
+  quorate dev                                   Start a local three-node cluster
+  quorate create lifecycle/job-1                Create an instance of the built-in machine
   quorate propose lifecycle/job-1 start --explain";
 
 const EXIT_CODES: &str = "\
 Exit codes: 0 ok, 1 error, 2 usage, 3 rejected, 4 conflict, 5 not found, 6 unavailable, 7 outcome unknown, \
-8 done, but the answer is missing";
+8 applied, but the response was lost";
 
-/// Replicated state machines: declare a lifecycle, and a quorum decides every transition.
+/// Replicated state machines on Raft
 #[derive(Parser, Debug)]
 #[command(name = "quorate", version, before_help = EXAMPLES, after_help = EXIT_CODES)]
 #[command(subcommand_required = true, arg_required_else_help = true)]
@@ -44,21 +43,21 @@ pub(crate) struct Cli {
     pub(crate) command: Command,
 }
 
-/// Builds the `clap` parser. Commands that do not connect to a cluster hide connection flags such as `--endpoint` in their `--help`.
+/// Builds the parser. Commands that do not connect to a cluster hide the connection flags from their help.
 pub(crate) fn command_line() -> clap::Command {
     let all = Cli::command();
     let hidden = |flags: &[&str]| {
         let hidden = all.get_arguments().filter(|flag| flags.contains(&flag.get_id().as_str()));
         hidden.map(|flag| flag.clone().hide(true)).collect::<Vec<_>>()
     };
-    let (of_clients, all_flags) =
+    let (client_flags, all_flags) =
         (hidden(&["endpoint", "timeout"]), hidden(&["endpoint", "timeout", "certs"]));
-    let alone = ["dev", "cert", "check", "log", "recover", "completions"].map(|name| (name, &all_flags));
-    let nodes = ["server", "config"].map(|name| (name, &of_clients));
+    let offline = ["dev", "cert", "check", "log", "recover", "completions"].map(|name| (name, &all_flags));
+    let nodes = ["server", "config"].map(|name| (name, &client_flags));
     let hide = |all: clap::Command, (name, flags): (&str, &Vec<clap::Arg>)| {
         all.mut_subcommand(name, |command| command.args(flags))
     };
-    let all = alone.into_iter().chain(nodes).fold(all.clone(), hide);
+    let all = offline.into_iter().chain(nodes).fold(all.clone(), hide);
     let files = ["verify", "restore"].map(|name| (name, &all_flags));
     all.mut_subcommand("backup", |command| files.into_iter().fold(command, hide))
 }

@@ -1,4 +1,4 @@
-//! `top` shows the state of the cluster and refreshes it periodically, until Ctrl-C.
+//! `quorate top`: a periodically refreshed view of the cluster.
 
 use std::time::{Duration, Instant};
 
@@ -17,20 +17,20 @@ use crate::status::{fetch_statuses, lookup_time, no_response, statuses};
 
 #[derive(clap::Args, Debug)]
 pub(crate) struct TopArgs {
-    /// The time between two updates
-    #[arg(long, default_value = "1s", value_parser = duration, value_name = "TIME")]
+    /// Refresh interval
+    #[arg(long, default_value = "1s", value_parser = duration, value_name = "DURATION")]
     every: Duration,
-    /// End after this number of updates [default: until Ctrl-C]
+    /// Exit after this many updates [default: run until Ctrl-C]
     #[arg(long, value_parser = clap::value_parser!(u64).range(1..), value_name = "N")]
     updates: Option<u64>,
 }
 
-/// The default timeout of a status request. It exceeds the one second for which a node waits for the status of its peers.
+/// Longer than the second that a node waits for its peers.
 const TIMEOUT: Duration = Duration::from_millis(1_500);
-/// The longest time that `quorate top` pauses before it prints its first table.
+/// The maximum delay before the first update.
 const FIRST_PAUSE: Duration = Duration::from_millis(500);
 /// The maximum number of machines that `top` shows.
-const MACHINES_LEN: u32 = 10;
+const MAX_MACHINES: u32 = 10;
 
 /// The commit index and the time at which it was read. Two samples give the commits per second.
 struct Sample {
@@ -58,7 +58,7 @@ pub(crate) async fn run(output: &mut Output, global: &GlobalArgs, args: &TopArgs
                 let rate = rate(&mut before, status);
                 let mut lines = vec![summary(status, rate), String::new()];
                 lines.extend(output.table_lines(&HEAD, rows(status)));
-                if let Ok(page) = client.machines(&PageQuery::default().with_limit(MACHINES_LEN)).await {
+                if let Ok(page) = client.machines(&PageQuery::default().with_limit(MAX_MACHINES)).await {
                     let rows = page.machines.into_iter().map(|one| vec![one.machine, number(one.instances)]);
                     lines.push(String::new());
                     lines.extend(output.table_lines(&["MACHINE", "INSTANCES"], rows.collect()));
@@ -99,22 +99,21 @@ fn rate(before: &mut Option<Sample>, status: &ClusterStatus) -> Option<u64> {
     u64::try_from(u128::from(commit.saturating_sub(earlier.commit)) * 1_000 / ms).ok()
 }
 
-/// Builds the summary line of `quorate top`: the leader, the committed entries per second (`rate`), and the latency of proposals.
 fn summary(status: &ClusterStatus, rate: Option<u64>) -> String {
     let leader = status.members.iter().find(|member| status.leader == Some(member.id));
     let mut parts = vec![match leader {
-        Some(leader) => format!("n{} leads in term {}", leader.id, leader.term),
+        Some(leader) => format!("leader n{}, term {}", leader.id, leader.term),
         None => "no leader".to_owned(),
     }];
     parts.extend(rate.map(|rate| format!("{} entries/s", number(rate))));
     let slowest = status.members.iter().max_by_key(|member| member.commit_p99_us);
     if let Some((p50, p99)) = slowest.and_then(|member| member.commit_p50_us.zip(member.commit_p99_us)) {
-        parts.push(format!("proposals: half within {}, 99% within {}", time(p50), time(p99)));
+        parts.push(format!("commit latency p50 {}, p99 {}", time(p50), time(p99)));
     }
     parts.join("; ")
 }
 
-const HEAD: [&str; 7] = ["NODE", "ROLE", "COMMIT", "APPLIED", "LAG", "FSYNC P99", "PROPOSALS P99"];
+const HEAD: [&str; 7] = ["NODE", "ROLE", "COMMIT", "APPLIED", "LAG", "FSYNC P99", "COMMIT P99"];
 
 fn rows(status: &ClusterStatus) -> Vec<Vec<String>> {
     let row = |member: &Member| {
@@ -134,7 +133,7 @@ fn rows(status: &ClusterStatus) -> Vec<Vec<String>> {
     };
     let mut rows = status.members.iter().map(|member| (member.id, row(member))).collect::<Vec<_>>();
     rows.extend(status.failed.iter().map(|failed| {
-        let mut row = vec![format!("n{}", failed.id), "not reached".to_owned()];
+        let mut row = vec![format!("n{}", failed.id), "unreachable".to_owned()];
         row.resize(HEAD.len(), String::new());
         (failed.id, row)
     }));

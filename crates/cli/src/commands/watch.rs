@@ -54,12 +54,12 @@ pub(crate) async fn run(context: &mut Context, args: WatchArgs) -> Result<Exit, 
             context.output.line(&line(&event))?;
         }
     };
-    let is_cut_off = matches!(ended, Err(ClientError::NotAccepted { .. }));
-    if let Some(position) = watch.position().filter(|_| ended.is_ok() || is_cut_off) {
-        if is_cut_off {
-            warn("the watch cannot reconnect to any node");
+    let disconnected = matches!(ended, Err(ClientError::NotAccepted { .. }));
+    if let Some(position) = watch.position().filter(|_| ended.is_ok() || disconnected) {
+        if disconnected {
+            warn("cannot reconnect to any node");
         }
-        note(&format!("continue with --from {position}"));
+        note(&format!("resume with --from {position}"));
     }
     Ok(ended?)
 }
@@ -88,7 +88,7 @@ pub(super) async fn warn_unknown_names(context: &Context, filter: &EventFilter) 
         (Err(ClientError::Refused { problem, .. }), _) => warn(&problem.detail),
         (Ok(count), Some(state)) if !count.states.contains_key(state) => {
             let states = count.states.into_keys().collect::<Vec<_>>().join(", ");
-            warn(&format!("{machine} has no state {state}; its states are: {states}"));
+            warn(&format!("{machine} has no state {state}; known states: {states}"));
         }
         _ => {}
     }

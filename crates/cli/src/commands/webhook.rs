@@ -1,4 +1,4 @@
-//! The commands `watch` and `webhooks`.
+//! `quorate webhook`: manages webhooks.
 
 use quorate_api::feed::Position;
 use quorate_api::meaning::Exit;
@@ -11,40 +11,40 @@ use crate::output::number;
 
 #[derive(clap::Subcommand, Debug)]
 pub(crate) enum WebhookCommand {
-    /// Show all webhooks with their errors and their positions in the change feed
+    /// List webhooks with their lag and last error
     List,
-    /// Add a webhook, or change the settings of one
+    /// Create or update a webhook
     Set {
-        /// The name of the webhook
+        /// The webhook's name
         name: String,
-        /// The URL to which the webhook sends each change of an instance or machine, as an HTTP POST request
+        /// The URL to POST changes to
         url: String,
-        /// Only changes of this machine, or this instance
+        /// Only send changes to this machine or instance
         #[arg(long, value_name = "MACHINE[/ID]")]
         of: Option<String>,
-        /// Only changes that lead into this state
+        /// Only send changes that enter this state
         #[arg(long)]
         state: Option<String>,
-        /// The changes after this position [default: from now on]
+        /// Start after this feed position [default: now]
         #[arg(long, value_name = "POSITION")]
         from: Option<Position>,
     },
-    /// Pause the delivery of changes to a webhook
+    /// Pause deliveries
     Pause {
-        /// The name of the webhook
+        /// The webhook's name
         name: String,
     },
-    /// Resume a webhook after a pause, an error or the restore of a backup
+    /// Resume deliveries after a pause, an error or a restore
     Resume {
-        /// The name of the webhook
+        /// The webhook's name
         name: String,
-        /// Send the changes after this feed position [default: all changes not yet delivered]
+        /// Resume after this feed position [default: the last delivered change]
         #[arg(long, value_name = "POSITION")]
         from: Option<Position>,
     },
     /// Delete a webhook
     Delete {
-        /// The name of the webhook
+        /// The webhook's name
         name: String,
     },
 }
@@ -63,11 +63,11 @@ pub(crate) async fn run(context: &mut Context, command: WebhookCommand) -> Resul
         }
         WebhookCommand::Delete { name } => {
             let deleted = context.client.delete_webhook(&name).await.map_err(CliError::from_write)?;
-            return done(context, &format!("{name} is deleted"), &deleted);
+            return print_result(context, &format!("deleted webhook {name}"), &deleted);
         }
         WebhookCommand::Set { name, url, of, state, from } => {
             // Without `--of` and `--state`, an existing webhook keeps its filter.
-            let filter = match (of.is_none() && state.is_none(), present(context, &name).await) {
+            let filter = match (of.is_none() && state.is_none(), current_settings(context, &name).await) {
                 (true, Ok(before)) => before.filter,
                 (true, Err(failure)) if failure.exit != Exit::NotFound => return Err(failure),
                 _ => filter(of.as_deref(), state)?,
@@ -76,19 +76,18 @@ pub(crate) async fn run(context: &mut Context, command: WebhookCommand) -> Resul
             (name, SetWebhook { url, filter, paused: false, from })
         }
         WebhookCommand::Pause { name } => {
-            (name.clone(), SetWebhook { paused: true, ..present(context, &name).await? })
+            (name.clone(), SetWebhook { paused: true, ..current_settings(context, &name).await? })
         }
         WebhookCommand::Resume { name, from } => {
-            (name.clone(), SetWebhook { from, ..present(context, &name).await? })
+            (name.clone(), SetWebhook { from, ..current_settings(context, &name).await? })
         }
     };
     let changed = context.client.set_webhook(&name, &set).await.map_err(CliError::from_write)?;
-    let what =
-        if set.paused { "is paused" } else { "gets all changes from now on, and those that it has missed" };
-    done(context, &format!("{name} {what}"), &changed)
+    let what = if set.paused { "is paused" } else { "is active" };
+    print_result(context, &format!("{name} {what}"), &changed)
 }
 
-fn done<T: serde::Serialize>(context: &mut Context, text: &str, value: &T) -> Result<Exit, CliError> {
+fn print_result<T: serde::Serialize>(context: &mut Context, text: &str, value: &T) -> Result<Exit, CliError> {
     match context.output.is_table() {
         true => context.output.line(text).map_err(CliError::after_applied)?,
         false => context.output.value(value).map_err(CliError::after_applied)?,
@@ -96,13 +95,12 @@ fn done<T: serde::Serialize>(context: &mut Context, text: &str, value: &T) -> Re
     Ok(Exit::Ok)
 }
 
-/// The present settings of a webhook.
-async fn present(context: &Context, name: &str) -> Result<SetWebhook, CliError> {
+async fn current_settings(context: &Context, name: &str) -> Result<SetWebhook, CliError> {
     let list = context.client.webhooks().await?;
     let found = list.webhooks.into_iter().find(|webhook| webhook.name == name);
     let webhook = found.ok_or_else(|| {
-        CliError::new(Exit::NotFound, format!("there is no webhook {name}"))
-            .hint("`quorate webhook list` lists all")
+        CliError::new(Exit::NotFound, format!("webhook {name} not found"))
+            .hint("run `quorate webhook list` to see all webhooks")
     })?;
     Ok(SetWebhook { url: webhook.url, filter: webhook.filter, paused: false, from: None })
 }

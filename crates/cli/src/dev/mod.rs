@@ -1,7 +1,4 @@
-//! `dev` runs a whole cluster on this machine, to try Quorate. Each node is a process of its own, with real TCP and real fsync, and keeps its data for the
-//! next start.
-//!
-//! Reading order: this file (start and stop), `process.rs` (one node), `page.rs` (the console).
+//! `quorate dev`: a local cluster for development. Each node is a separate `process` with real TCP and fsync, and keeps its data between runs. `console` serves the web console.
 
 mod console;
 mod process;
@@ -25,7 +22,7 @@ use tokio::task::JoinSet;
 
 use crate::commands::auth::cert::issue;
 use crate::commands::node::server::{environment, invalid, warn_if_writable};
-use crate::dev::process::{Action, DevNode, State};
+use crate::dev::process::{Action, DevNode, ProcessState};
 use crate::error::CliError;
 use crate::output::stderr::note;
 use crate::output::{Output, pluralize};
@@ -34,33 +31,32 @@ use crate::status::node_client;
 
 #[derive(clap::Args, Debug)]
 pub(crate) struct DevArgs {
-    /// The number of nodes
+    /// Number of nodes
     #[arg(long, default_value_t = 3, value_parser = clap::value_parser!(u64).range(1..=9), value_name = "N")]
     nodes: u64,
-    /// The data directory of all nodes; the data stays when the cluster stops
+    /// Directory for the data of all nodes; kept between runs
     #[arg(long, default_value = "./quorate-data", value_name = "DIR")]
     data_dir: PathBuf,
-    /// The client port of node 1. PORT+1 is its peer port and PORT+2 the web console; each further node adds 10. 0: any free ports
+    /// Client port of node 1 (0: pick free ports). Its peer port is PORT+1, the console is on PORT+2, and each further node adds 10
     #[arg(long, default_value_t = 7480, value_name = "PORT")]
     api_port: u16,
-    /// Make certificates, and encrypt all connections
+    /// Issue certificates and use TLS
     #[arg(long)]
     tls: bool,
-    /// Print only the addresses
+    /// Only print the endpoints
     #[arg(long)]
     quiet: bool,
 }
 
-/// The time limit for the first election.
-const LEADER_WAIT: Duration = Duration::from_secs(30);
+const ELECTION_TIMEOUT: Duration = Duration::from_secs(30);
 /// The timeout of one request to a node that is starting.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(2);
 /// The polling interval while `dev` waits for nodes to start or to exit.
 const POLL_INTERVAL: Duration = Duration::from_millis(10);
 /// How long to wait for the nodes of an earlier, killed `quorate dev` to exit.
-const OLD_NODES_WAIT: Duration = Duration::from_secs(10);
+const OLD_NODES_TIMEOUT: Duration = Duration::from_secs(10);
 /// The listen backlog of the console.
-const PAGE_BACKLOG: u32 = 128;
+const CONSOLE_BACKLOG: u32 = 128;
 /// The token of every `dev` cluster. The cluster id is computed from the token and the node ids.
 const TOKEN: &str = "quorate-dev";
 /// The environment variable that sets the log level of the nodes.
@@ -78,7 +74,7 @@ struct Cluster {
     /// How to connect to the nodes.
     client: ClientConfig,
     /// The listener of the web console. `None` with `--tls`: then only the nodes themselves serve the console.
-    page: Option<TcpListener>,
+    console_listener: Option<TcpListener>,
     /// Sockets that are bound to the ports of the nodes but do not listen.
     _reserved: Vec<TcpSocket>,
     /// The file lock that prevents another `quorate dev` from using the data directory.
@@ -93,7 +89,7 @@ struct NodeJson {
     peer: String,
     data_dir: PathBuf,
     #[serde(flatten)]
-    state: State,
+    state: ProcessState,
     leader: bool,
     console: String,
 }
@@ -106,15 +102,15 @@ pub(crate) async fn run(output: &mut Output, args: &DevArgs) -> Result<Exit, Cli
     let mut signals = Signals::new()?;
     let started = Instant::now();
     let mut cluster = start(args).await?;
-    let ran = tokio::select! {
-        ran = serve(output, args, &mut cluster, started) => ran,
+    let result = tokio::select! {
+        result = serve(output, args, &mut cluster, started) => result,
         () = signals.stop_or_hang_up() => Ok(()),
     };
     stop(&cluster.nodes, &mut signals).await;
-    ran.map(|()| Exit::Ok)
+    result.map(|()| Exit::Ok)
 }
 
-/// Whether `dev` passes the environment variable `name` to its nodes. Of Quorate's settings it passes only those for logging and tracing.
+/// Nodes inherit only the logging and tracing settings from the environment.
 fn is_inherited(name: &str) -> bool {
     name.starts_with("QUORATE_LOG__") || name.starts_with("QUORATE_TRACES__")
 }
@@ -126,26 +122,26 @@ async fn serve(
     cluster: &mut Cluster,
     started: Instant,
 ) -> Result<(), CliError> {
-    let leader = tokio::time::timeout(LEADER_WAIT, first_leader(cluster)).await.map_err(|_| {
-        CliError::new(Exit::Error, format!("no leader was elected within {} s", LEADER_WAIT.as_secs()))
-            .hint("QUORATE_LOG__LEVEL=info tells more; is the disk or the machine overloaded?")
+    let leader = tokio::time::timeout(ELECTION_TIMEOUT, first_leader(cluster)).await.map_err(|_| {
+        CliError::new(Exit::Error, format!("no leader was elected within {} s", ELECTION_TIMEOUT.as_secs()))
+            .hint("set QUORATE_LOG__LEVEL=info for details; the host or its disk may be overloaded")
     })?;
-    tell(output, args, cluster, leader?, started.elapsed())?;
-    if let Some(listener) = cluster.page.take() {
+    print_summary(output, args, cluster, leader?, started.elapsed())?;
+    if let Some(listener) = cluster.console_listener.take() {
         let served = console::serve(listener, Arc::clone(&cluster.nodes)).await;
-        return served.map_err(|error| CliError::new(Exit::Error, format!("the console has ended: {error}")));
+        return served.map_err(|error| CliError::new(Exit::Error, format!("the console failed: {error}")));
     }
     for node in cluster.nodes.iter() {
         node.ended().await;
     }
-    Err(CliError::new(Exit::Error, "no node is left"))
+    Err(CliError::new(Exit::Error, "all nodes have exited"))
 }
 
 /// Checks that `quorate dev` can use the data directory. Fails if it belongs to a `quorate server`, or to a `dev` cluster of a different size.
 fn check_data(args: &DevArgs) -> Result<(), CliError> {
     let dir = &args.data_dir;
     if dir.join("NODE").exists() {
-        let what = format!("{} is the data directory of a single node", dir.display());
+        let what = format!("{} is the data directory of a `quorate server`", dir.display());
         return Err(CliError::new(Exit::Error, what).hint("choose another one with --data-dir"));
     }
     let exists = |id: &u64| node_dir(dir, *id).exists();
@@ -153,7 +149,7 @@ fn check_data(args: &DevArgs) -> Result<(), CliError> {
     if found == 0 || found == args.nodes {
         return Ok(());
     }
-    let what = format!("{} holds a cluster of {found}, not of {}", dir.display(), args.nodes);
+    let what = format!("{} contains a {found}-node cluster, but --nodes is {}", dir.display(), args.nodes);
     Err(CliError::new(Exit::Error, what)
         .hint(format!("start it with --nodes {found}, or choose another directory with --data-dir")))
 }
@@ -172,7 +168,7 @@ async fn start(args: &DevArgs) -> Result<Cluster, CliError> {
     for id in 1..=args.nodes {
         bound.push((id, bind(args.api_port, id, 0)?, bind(args.api_port, id, 1)?));
     }
-    let page = if args.tls { None } else { Some(bind(args.api_port, 1, 2)?) };
+    let console_listener = if args.tls { None } else { Some(bind(args.api_port, 1, 2)?) };
     let mut members = Vec::new();
     for (id, api, peer) in &bound {
         members.push((*id, [address(api)?, address(peer)?]));
@@ -182,13 +178,13 @@ async fn start(args: &DevArgs) -> Result<Cluster, CliError> {
     let reserved = bound.into_iter().flat_map(|(_, api, peer)| [api, peer]);
     let reserved = reserved.filter(|_| cfg!(target_os = "linux")).collect();
     let scheme = if args.tls { "https" } else { "http" };
-    let console = match &page {
-        Some(page) => format!("http://{}", address(page)?),
+    let console = match &console_listener {
+        Some(console_listener) => format!("http://{}", address(console_listener)?),
         None => format!("https://{}/ui/", members[0].1[0]),
     };
-    let help = match &page {
-        Some(_) => format!("{console} can start it again"),
-        None => "stop and start `quorate dev` to bring it back".to_owned(),
+    let restart_hint = match &console_listener {
+        Some(_) => format!("restart it from the console at {console}"),
+        None => "restart `quorate dev` to bring it back".to_owned(),
     };
     let certs = if args.tls { Some(certificates(args)?) } else { None };
     let endpoints = members.iter().map(|(_, [api, _])| format!("{scheme}://{api}")).collect::<Vec<_>>();
@@ -198,26 +194,36 @@ async fn start(args: &DevArgs) -> Result<Cluster, CliError> {
     for (id, addresses) in &members {
         let settings = write_settings(args, *id, &members, certs.as_deref())?;
         let data_dir = node_dir(&args.data_dir, *id);
-        nodes.push(DevNode::start(*id, addresses.clone(), data_dir, settings, help.clone())?);
+        nodes.push(DevNode::start(*id, addresses.clone(), data_dir, settings, restart_hint.clone())?);
     }
-    let page = page.map(|page| page.listen(PAGE_BACKLOG)).transpose().map_err(|error| of_socket(&error))?;
-    Ok(Cluster { nodes: Arc::new(nodes), console, client, page, _reserved: reserved, _lock: lock })
+    let console_listener = console_listener
+        .map(|console_listener| console_listener.listen(CONSOLE_BACKLOG))
+        .transpose()
+        .map_err(|error| socket_error(&error))?;
+    Ok(Cluster {
+        nodes: Arc::new(nodes),
+        console,
+        client,
+        console_listener,
+        _reserved: reserved,
+        _lock: lock,
+    })
 }
 
-/// Locks the directory. The system releases the lock when this program ends, however it ends.
+/// Locks the directory until this process exits.
 fn lock(dir: &Path) -> Result<File, CliError> {
     let path = dir.join("LOCK");
     let file =
         std::fs::create_dir_all(dir).and_then(|()| File::options().create(true).append(true).open(&path));
     let file = file.map_err(|error| CliError::file(&path, "write", &error))?;
     file.try_lock().map_err(|_| {
-        CliError::new(Exit::Error, format!("another `quorate dev` uses the directory {}", dir.display()))
-            .hint("stop it, or choose another directory with --data-dir, and other ports with --api-port")
+        CliError::new(Exit::Error, format!("another `quorate dev` is using {}", dir.display()))
+            .hint("stop it, or choose a different --data-dir and --api-port")
     })?;
     Ok(file)
 }
 
-/// Waits until the nodes of an earlier, killed `quorate dev` have unlocked their data directories, at most for `OLD_NODES_WAIT`.
+/// Waits until the nodes of an earlier, killed `quorate dev` have unlocked their data directories, at most for `OLD_NODES_TIMEOUT`.
 async fn wait_for_old_nodes(args: &DevArgs) {
     let started = Instant::now();
     let directories = (1..=args.nodes).map(|id| node_dir(&args.data_dir, id));
@@ -226,7 +232,7 @@ async fn wait_for_old_nodes(args: &DevArgs) {
             let locked = RealDisk::open(&directory).and_then(DataDir::open);
             matches!(locked, Err(LogError::InUse))
         };
-        while is_used() && started.elapsed() < OLD_NODES_WAIT {
+        while is_used() && started.elapsed() < OLD_NODES_TIMEOUT {
             tokio::time::sleep(POLL_INTERVAL).await;
         }
     }
@@ -292,8 +298,7 @@ fn port(base: u16, id: u64, offset: u16) -> Result<u16, CliError> {
         return Ok(0);
     }
     let port = u64::from(base) + (id - 1) * 10 + u64::from(offset);
-    u16::try_from(port)
-        .map_err(|_| CliError::usage(format!("--api-port {base} leaves no ports for {id} nodes")))
+    u16::try_from(port).map_err(|_| CliError::usage(format!("--api-port {base} is too high for {id} nodes")))
 }
 
 fn bind(base: u16, id: u64, offset: u16) -> Result<TcpSocket, CliError> {
@@ -306,17 +311,17 @@ fn bind(base: u16, id: u64, offset: u16) -> Result<TcpSocket, CliError> {
     bound.map_err(|error| {
         let what = format!("cannot listen on 127.0.0.1:{port}: {error}");
         CliError::new(Exit::Error, what).hint(
-            "another program uses this port, perhaps another `quorate dev`; stop it, or choose other ports with --api-port",
+            "the port may be in use by another `quorate dev`; stop it, or choose other ports with --api-port",
         )
     })
 }
 
 fn address(socket: &TcpSocket) -> Result<String, CliError> {
-    socket.local_addr().map(|address| address.to_string()).map_err(|error| of_socket(&error))
+    socket.local_addr().map(|address| address.to_string()).map_err(|error| socket_error(&error))
 }
 
-fn of_socket(error: &std::io::Error) -> CliError {
-    CliError::new(Exit::Error, format!("a socket cannot be used: {error}"))
+fn socket_error(error: &std::io::Error) -> CliError {
+    CliError::new(Exit::Error, format!("socket error: {error}"))
 }
 
 /// Waits until every node is ready, and returns the leader.
@@ -325,23 +330,23 @@ async fn first_leader(cluster: &Cluster) -> Result<u64, CliError> {
     for (node, endpoint) in cluster.nodes.iter().zip(&cluster.client.endpoints) {
         let client = node_client(&cluster.client, endpoint.clone(), REQUEST_TIMEOUT)?;
         while client.ready().await.is_err() || leader.is_none() {
-            if node.state() == State::Ended {
-                return Err(CliError::new(Exit::Error, format!("node {} does not start", node.id)));
+            if node.state() == ProcessState::Ended {
+                return Err(CliError::new(Exit::Error, format!("node {} failed to start", node.id)));
             }
             leader = client.cluster().await.ok().and_then(|status| status.leader);
             tokio::time::sleep(POLL_INTERVAL).await;
         }
     }
-    leader.ok_or_else(|| CliError::new(Exit::Error, "there is no node"))
+    leader.ok_or_else(|| CliError::new(Exit::Error, "the cluster has no nodes"))
 }
 
-/// Stops all nodes at the same time. A second signal ends the program at once, and its nodes with it; acknowledged writes are on the disks already.
+/// Stops all nodes concurrently. A second signal exits immediately, which also ends the nodes.
 async fn stop(nodes: &Arc<Vec<DevNode>>, signals: &mut Signals) {
-    note("stopping ...");
+    note("stopping...");
     let mut stopping = JoinSet::new();
-    for place in 0..nodes.len() {
+    for index in 0..nodes.len() {
         let nodes = Arc::clone(nodes);
-        stopping.spawn(async move { nodes[place].order(Action::Stop).await });
+        stopping.spawn(async move { nodes[index].control(Action::Stop).await });
     }
     tokio::select! {
         _ = stopping.join_all() => {}
@@ -350,12 +355,12 @@ async fn stop(nodes: &Arc<Vec<DevNode>>, signals: &mut Signals) {
 }
 
 /// Shows the nodes and some commands to try.
-fn tell(
+fn print_summary(
     output: &mut Output,
     args: &DevArgs,
     cluster: &Cluster,
     leader: u64,
-    took: Duration,
+    elapsed: Duration,
 ) -> Result<(), CliError> {
     let nodes = cluster.nodes.iter().zip(&cluster.client.endpoints).map(|(node, endpoint)| NodeJson {
         id: node.id,
@@ -374,59 +379,59 @@ fn tell(
     if args.quiet {
         return output.line(&format!("QUORATE_ENDPOINTS={endpoints}"));
     }
-    let (count, ms) = (nodes.len(), took.as_millis());
-    let nodes_word = pluralize(count as u64, "node", "nodes");
-    output.line(&format!("quorate dev: {nodes_word}, a leader after {ms} ms\n"))?;
+    let (count, ms) = (nodes.len(), elapsed.as_millis());
+    let nodes_label = pluralize(count as u64, "node", "nodes");
+    output.line(&format!("quorate dev: started {nodes_label} in {ms} ms\n"))?;
     let rows = nodes.iter().map(|node| {
         let role = if node.leader { "leader" } else { "follower" };
         let process = match node.state {
-            State::Running { pid } | State::Paused { pid } => pid.to_string(),
-            State::Ended => "ended".to_owned(),
+            ProcessState::Running { pid } | ProcessState::Paused { pid } => pid.to_string(),
+            ProcessState::Ended => "exited".to_owned(),
         };
         let data = node.data_dir.display().to_string();
         vec![format!("n{}", node.id), role.to_owned(), process, node.api.clone(), node.peer.clone(), data]
     });
-    output.table(&["NODE", "ROLE", "PROCESS", "CLIENTS", "PEERS", "DATA"], rows.collect())?;
-    output.line(&advice(args, &cluster.console, &endpoints, count))
+    output.table(&["NODE", "ROLE", "PID", "API", "PEER", "DATA"], rows.collect())?;
+    output.line(&next_steps(args, &cluster.console, &endpoints, count))
 }
 
 /// The text that `dev` prints after its start: the address of the console and some commands to try.
-fn advice(args: &DevArgs, console: &str, endpoints: &str, count: usize) -> String {
-    let (dir, quorum, program) = (args.data_dir.display(), count / 2 + 1, program());
+fn next_steps(args: &DevArgs, console: &str, endpoints: &str, count: usize) -> String {
+    let (dir, quorum, binary_name) = (args.data_dir.display(), count / 2 + 1, binary_name());
     let buttons = if args.tls {
-        "   (it warns about the certificate, and asks for a token)"
+        "   (expect a certificate warning; sign in with a token)"
     } else {
-        "   (here you can also kill nodes and start them again)"
+        "   (you can also kill and restart nodes there)"
     };
     let mut text = format!(
-        "\nAn acknowledged write is on the disk of {quorum} of {count}. The data stays in {dir}; Ctrl-C stops the cluster,\n\
-         and neither that nor `kill -9` of any process loses anything.\n\n\
-         In a browser:\n  {console}{buttons}\n\n\
-         In another terminal:\n  export QUORATE_ENDPOINTS={endpoints}"
+        "\nWrites are acknowledged once they are on disk on {quorum} of {count} nodes, so they survive `kill -9`.\n\
+         The data is kept in {dir}. Press Ctrl-C to stop.\n\n\
+         Web console:\n  {console}{buttons}\n\n\
+         Try this in another terminal:\n  export QUORATE_ENDPOINTS={endpoints}"
     );
     if args.tls {
         let _ = write!(
             text,
             "\n  export QUORATE_CERTS={dir}/certs/client-dev\n  \
-             {program} token create dev --role operator --certificate   # your certificate: from now on others need a role\n  \
-             {program} token create ann --role proposer                 # a token, to sign in to the console"
+             {binary_name} token create dev --role operator --certificate   # enables access control\n  \
+             {binary_name} token create ann --role proposer                 # a token for the console"
         );
     }
     for command in [
         "create lifecycle/job-1",
         "propose lifecycle/job-1 start --explain",
-        "propose lifecycle/job-1 reset           # rejected, with the reason",
+        "propose lifecycle/job-1 reset           # rejected: not allowed in Running",
         "get lifecycle/job-1",
         "history lifecycle/job-1",
         "top",
     ] {
-        let _ = write!(text, "\n  {program} {command}");
+        let _ = write!(text, "\n  {binary_name} {command}");
     }
     text
 }
 
-/// The path with which the program was started, so that users can paste the printed commands.
-fn program() -> String {
+/// How the binary was invoked, so that the printed commands can be pasted.
+fn binary_name() -> String {
     let called = std::env::args().next().unwrap_or_default();
     if called.contains('/') { called } else { "quorate".to_owned() }
 }

@@ -1,4 +1,4 @@
-//! A node of a `dev` cluster: a process that runs `quorate server`. The user can kill, pause and start it again.
+//! Supervises the `quorate server` process of one node.
 
 use std::path::PathBuf;
 use std::process::{ExitStatus, Stdio};
@@ -16,7 +16,7 @@ use crate::error::CliError;
 /// The state of a node's process in the `quorate dev` cluster.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize)]
 #[serde(tag = "state", rename_all = "snake_case")]
-pub(crate) enum State {
+pub(crate) enum ProcessState {
     /// The process is running.
     Running { pid: u32 },
     /// The process received SIGSTOP, and does nothing until it receives SIGCONT.
@@ -45,48 +45,48 @@ pub(crate) struct DevNode {
     pub(crate) api: String,
     pub(crate) peer: String,
     pub(crate) data_dir: PathBuf,
-    state: watch::Receiver<State>,
-    orders: mpsc::Sender<(Action, oneshot::Sender<Result<(), String>>)>,
+    state: watch::Receiver<ProcessState>,
+    actions: mpsc::Sender<(Action, oneshot::Sender<Result<(), String>>)>,
 }
 
 impl DevNode {
-    /// Starts the process. `help` says how the user can start it again if it ends.
+    /// Starts the process. `restart_hint` says how the user can start it again if it ends.
     pub(crate) fn start(
         id: u64,
         [api, peer]: [String; 2],
         data_dir: PathBuf,
         settings: PathBuf,
-        help: String,
+        restart_hint: String,
     ) -> Result<DevNode, CliError> {
-        let (told, state) = watch::channel(State::Ended);
-        let (orders, taken) = mpsc::channel(1);
-        let mut supervisor = Supervisor { id, settings, help, running: None, told };
+        let (sender, state) = watch::channel(ProcessState::Ended);
+        let (actions, requests) = mpsc::channel(1);
+        let mut supervisor = Supervisor { id, settings, restart_hint, running: None, state: sender };
         supervisor.start().map_err(|what| CliError::new(Exit::Error, what))?;
-        tokio::spawn(supervisor.keep(taken));
-        Ok(DevNode { id, api, peer, data_dir, state, orders })
+        tokio::spawn(supervisor.supervise(requests));
+        Ok(DevNode { id, api, peer, data_dir, state, actions })
     }
 
-    pub(crate) fn state(&self) -> State {
+    pub(crate) fn state(&self) -> ProcessState {
         *self.state.borrow()
     }
 
     /// Returns when the process has ended.
     pub(crate) async fn ended(&self) {
-        let _ = self.state.clone().wait_for(|state| *state == State::Ended).await;
+        let _ = self.state.clone().wait_for(|state| *state == ProcessState::Ended).await;
     }
 
     /// Waits until the node's process is paused or has exited.
     pub(crate) async fn stopped_running(&self) {
         let mut state = self.state.clone();
         // `wait_for` fails only while the whole program shuts down, so its error is ignored.
-        let _ = state.wait_for(|state| !matches!(state, State::Running { .. })).await;
+        let _ = state.wait_for(|state| !matches!(state, ProcessState::Running { .. })).await;
     }
 
     /// Kills, pauses, resumes, starts or stops the process, and waits until that is done.
-    pub(crate) async fn order(&self, order: Action) -> Result<(), String> {
-        let (answer, done) = oneshot::channel();
-        // Sending the order fails only during shutdown. It is safe to ignore that failure, because `done.await` below then returns an error.
-        let _ = self.orders.send((order, answer)).await;
+    pub(crate) async fn control(&self, action: Action) -> Result<(), String> {
+        let (reply, done) = oneshot::channel();
+        // If sending fails, `done` reports it.
+        let _ = self.actions.send((action, reply)).await;
         done.await.unwrap_or_else(|_| Err("the cluster is stopping".to_owned()))
     }
 }
@@ -95,21 +95,21 @@ impl DevNode {
 struct Supervisor {
     id: u64,
     settings: PathBuf,
-    help: String,
+    restart_hint: String,
     running: Option<Running>,
-    told: watch::Sender<State>,
+    state: watch::Sender<ProcessState>,
 }
 
 struct Running {
     child: Child,
-    /// The pipe to the node's stdin. A byte starts a graceful shutdown. If the pipe closes, e.g. because this program dies, the node exits at once.
+    /// The pipe to the node's stdin. A byte starts a graceful shutdown. If the pipe closes, e.g. because this process dies, the node exits at once.
     stdin: ChildStdin,
     pid: Pid,
 }
 
 /// Sends SIGSTOP to a child, and waits until it has stopped or exited.
 ///
-/// If this program is killed, the system wakes its stopped children, so that they can exit (POSIX, `_exit`, orphaned process groups). It does not wake
+/// If this process is killed, the system wakes its stopped children, so that they can exit (POSIX, `_exit`, orphaned process groups). It does not wake
 /// a child that stops later, which would then keep its data directory locked.
 async fn pause(pid: Pid) -> std::io::Result<()> {
     kill_process(pid, Signal::STOP)?;
@@ -123,68 +123,68 @@ async fn pause(pid: Pid) -> std::io::Result<()> {
 }
 
 impl Supervisor {
-    async fn keep(mut self, mut orders: mpsc::Receiver<(Action, oneshot::Sender<Result<(), String>>)>) {
+    async fn supervise(mut self, mut actions: mpsc::Receiver<(Action, oneshot::Sender<Result<(), String>>)>) {
         loop {
             tokio::select! {
-                ended = end_of(self.running.as_mut()) => {
+                ended = wait_for_exit(self.running.as_mut()) => {
                     self.running = None;
-                    self.told.send_replace(State::Ended);
+                    self.state.send_replace(ProcessState::Ended);
                     let ended = ended.map_or_else(|error| error.to_string(), |status| status.to_string());
-                    let what = format!("node {} has ended: {ended}", self.id);
-                    CliError::new(Exit::Error, what).hint(&self.help).report();
+                    let what = format!("node {} exited: {ended}", self.id);
+                    CliError::new(Exit::Error, what).hint(&self.restart_hint).report();
                 }
-                order = orders.recv() => {
-                    let Some((order, answer)) = order else { return };
-                    let _ = answer.send(self.execute(order).await);
+                action = actions.recv() => {
+                    let Some((action, reply)) = action else { return };
+                    let _ = reply.send(self.execute(action).await);
                 }
             }
         }
     }
 
-    async fn execute(&mut self, order: Action) -> Result<(), String> {
+    async fn execute(&mut self, action: Action) -> Result<(), String> {
         let failed = |error: std::io::Error| error.to_string();
         let Some(running) = self.running.as_mut() else {
-            return match order {
+            return match action {
                 Action::Start => self.start(),
                 Action::Stop => Ok(()),
                 Action::Kill | Action::Pause | Action::Resume => {
-                    Err(format!("node {} does not run", self.id))
+                    Err(format!("node {} is not running", self.id))
                 }
             };
         };
         let pid = running.pid.as_raw_nonzero().get().unsigned_abs();
-        let state = match order {
-            Action::Start => return Err(format!("node {} runs already", self.id)),
+        let state = match action {
+            Action::Start => return Err(format!("node {} is already running", self.id)),
             Action::Pause => {
                 pause(running.pid).await.map_err(failed)?;
-                State::Paused { pid }
+                ProcessState::Paused { pid }
             }
             Action::Resume => {
                 kill_process(running.pid, Signal::CONT).map_err(|error| failed(error.into()))?;
-                State::Running { pid }
+                ProcessState::Running { pid }
             }
             Action::Kill => {
                 running.child.kill().await.map_err(failed)?;
-                State::Ended
+                ProcessState::Ended
             }
             Action::Stop => {
                 // Resume the process first, because it may be paused. Errors are ignored: it may have just exited.
                 let _ = kill_process(running.pid, Signal::CONT);
                 let _ = running.stdin.write_all(b"\n").await;
                 running.child.wait().await.map_err(failed)?;
-                State::Ended
+                ProcessState::Ended
             }
         };
-        if state == State::Ended {
+        if state == ProcessState::Ended {
             self.running = None;
         }
-        self.told.send_replace(state);
+        self.state.send_replace(state);
         Ok(())
     }
 
     fn start(&mut self) -> Result<(), String> {
-        let cannot = |error: std::io::Error| format!("cannot start node {}: {error}", self.id);
-        let mut command = Command::new(std::env::current_exe().map_err(cannot)?);
+        let spawn_error = |error: std::io::Error| format!("cannot start node {}: {error}", self.id);
+        let mut command = Command::new(std::env::current_exe().map_err(spawn_error)?);
         command.args(["server", "--attached", "--config"]).arg(&self.settings).stdin(Stdio::piped());
         // Remove Quorate's variables from the environment of the node, except the settings for logging and tracing.
         for (name, _) in std::env::vars_os() {
@@ -196,20 +196,20 @@ impl Supervisor {
         if std::env::var_os(LOG_LEVEL).is_none() {
             command.env(LOG_LEVEL, DEFAULT_LEVEL);
         }
-        // In its own process group the node does not receive the terminal's Ctrl-C; this program shuts all nodes down gracefully instead.
-        let mut child = command.process_group(0).spawn().map_err(cannot)?;
+        // In its own process group the node does not receive the terminal's Ctrl-C; this process shuts all nodes down gracefully instead.
+        let mut child = command.process_group(0).spawn().map_err(spawn_error)?;
         let pid = child.id().and_then(|id| Pid::from_raw(id.cast_signed()));
         let (Some(pid), Some(stdin)) = (pid, child.stdin.take()) else {
-            return Err(format!("node {} exited immediately after its start", self.id));
+            return Err(format!("node {} exited immediately after starting", self.id));
         };
         self.running = Some(Running { child, stdin, pid });
-        self.told.send_replace(State::Running { pid: pid.as_raw_nonzero().get().unsigned_abs() });
+        self.state.send_replace(ProcessState::Running { pid: pid.as_raw_nonzero().get().unsigned_abs() });
         Ok(())
     }
 }
 
 /// Waits for the end of the process. Without a process it waits forever.
-async fn end_of(running: Option<&mut Running>) -> std::io::Result<ExitStatus> {
+async fn wait_for_exit(running: Option<&mut Running>) -> std::io::Result<ExitStatus> {
     match running {
         Some(running) => running.child.wait().await,
         None => std::future::pending().await,

@@ -1,5 +1,6 @@
-//! `import` proposes the rows of a file in two passes. The first pass checks every row and computes the hash of the file; if a row is invalid, nothing is
-//! proposed. The second pass proposes the rows. A second import of the same file continues the first one.
+//! `quorate import`: proposes the rows of a file. Running it again on the same file resumes it.
+//!
+//! The first pass (`scan`) validates every `row` of the `source` and hashes the file; if a row is invalid, nothing is proposed. The second pass (`runner`) sends batches in a `session`, within a sliding `window`, and writes the `rejected` rows and the `report`.
 
 mod known_ids;
 mod progress;
@@ -25,7 +26,7 @@ use crate::context::{Context, Vocabulary, monitored_client};
 use crate::error::CliError;
 use crate::import::progress::Progress;
 use crate::import::rejected::{RejectedFile, refuse_overwrite};
-use crate::import::report::{Counts, DryReport, Report};
+use crate::import::report::{Counts, DryRunReport, Report};
 use crate::import::runner::Runner;
 use crate::import::scan::{Scan, scan};
 use crate::import::session::{Session, Watchdog};
@@ -36,25 +37,25 @@ use crate::output::{number, pluralize};
 
 #[derive(clap::Args, Debug)]
 pub(crate) struct ImportArgs {
-    /// A CSV or .jsonl file. A CSV file needs an `id` column. It also needs an `event` or `to` column. Other columns become the proposal's data
+    /// A .csv or .jsonl file. CSV needs an `id` column and an `event` or `to` column; other columns become event data
     file: PathBuf,
-    /// The name of the state machine to import the rows into
+    /// The machine to import into
     #[arg(long)]
     machine: String,
-    /// Only check and count the rows
+    /// Validate and count the rows without proposing them
     #[arg(long)]
     dry_run: bool,
-    /// The number of instances that get proposals at the same time
+    /// Maximum number of instances with a proposal in flight
     #[arg(long, default_value_t = 1024, value_parser = clap::value_parser!(u64).range(1..=4096), value_name = "N")]
     inflight: u64,
-    /// The file for rejected rows [default: FILE.rejected.csv]
+    /// Where to write rejected rows [default: FILE.rejected.csv]
     #[arg(long, value_name = "FILE")]
     rejected: Option<PathBuf>,
 }
 
-/// An import fails after this time without any answer, unless the user chose another time.
+/// The default of `--timeout`: how long an import waits without any response.
 const DEFAULT_TIMEOUT: Duration = Duration::from_secs(60);
-/// The retry policy of an import: unlimited attempts, because `--timeout` limits the time without an answer.
+/// Attempts are unlimited, because `--timeout` bounds the time without a response.
 const RETRY_FOREVER: RetryPolicy = RetryPolicy::new()
     .with_max_attempts(u32::MAX)
     .with_backoff(Duration::from_millis(20), Duration::from_millis(500));
@@ -65,7 +66,8 @@ pub(crate) async fn run(
     args: ImportArgs,
 ) -> Result<Exit, CliError> {
     let machine = &args.machine;
-    quorate_machine::check_name(machine).map_err(|why| CliError::usage(format!("`{machine}`: {why}")))?;
+    quorate_machine::check_name(machine)
+        .map_err(|reason| CliError::usage(format!("`{machine}`: {reason}")))?;
     refuse_overwrite(&args.file, args.rejected.as_deref())?;
     let source = Source::open(&args.file)?;
     let mut progress = Progress::check(source.bytes);
@@ -73,7 +75,6 @@ pub(crate) async fn run(
     if found.rows == 0 {
         warn(&format!("{} has no rows", source.path.display()));
     }
-    // From here on, the import retries failed calls. It gives up when the cluster has not answered for the duration set by `--timeout`.
     let timeout = global.timeout(DEFAULT_TIMEOUT)?;
     let client = monitored_client(global, RETRY_FOREVER, timeout)?;
     let session = Arc::new(Session {
@@ -86,9 +87,6 @@ pub(crate) async fn run(
         Ok(definition) => definition,
         Err(failure) => {
             progress.finish();
-            if failure.exit == Exit::NotFound {
-                return Err(context.with_machine_hint(failure, machine).await);
-            }
             return Err(failure);
         }
     };
@@ -98,14 +96,13 @@ pub(crate) async fn run(
         progress.finish();
         let Scan { rows, ids, ids_exact, events, targets, .. } = found;
         let machine = args.machine;
-        let report = DryReport { file, machine, dry_run: true, rows, ids, ids_exact, events, targets };
+        let report = DryRunReport { file, machine, dry_run: true, rows, ids, ids_exact, events, targets };
         report.write(&mut context.output)?;
         return Ok(Exit::Ok);
     }
     if unknown_rows == found.rows && unknown_rows > 0 {
-        let what = format!("{machine} has none of the events and states in this file: nothing was proposed");
-        return Err(CliError::usage(what)
-            .hint("check the name of the machine: `quorate machine list` lists all machines"));
+        let what = format!("{machine} has none of the events or states in this file; nothing was proposed");
+        return Err(CliError::usage(what).hint("check --machine; `quorate machine list` shows all machines"));
     }
     let mut report = Report {
         file,
@@ -138,29 +135,26 @@ async fn propose_all(
     let max_inflight = usize::try_from(args.inflight).unwrap_or(usize::MAX);
     let mut runner = Runner::new(session, start_index, max_inflight, &mut report.counts, &mut rejected);
     let ran = runner.run(source, &mut progress).await;
-    let answered = runner.answered();
+    let completed = runner.completed();
     drop(runner);
     report.set_time(progress.finish());
     if ran.is_err() {
-        rejected.keep_rest(source, answered)?;
+        rejected.keep_rest(source, completed)?;
     }
     report.rejected_file = rejected.finish()?.map(|path| path.to_string_lossy().into_owned());
     if let Err(failure) = ran {
         let rows = report.counts.rows();
         note(&format!("stopped after {} of {} rows", number(rows), number(report.rows)));
-        return Err(
-            failure.hint("run the same command again to continue: answered rows are not applied again")
-        );
+        return Err(failure.hint("run the same command again to resume; no row is applied twice"));
     }
     if !source.is_unchanged() {
-        let what = format!("{} was changed while it was imported", source.path.display());
+        let what = format!("{} was modified during the import", source.path.display());
         return Err(CliError::new(Exit::Error, what).hint("import a copy of the file that does not change"));
     }
     Ok(())
 }
 
-/// Prints a warning for each event or state that appears in the imported file but not in the machine definition. Returns the number of rows that use
-/// these unknown names. Those rows will be rejected.
+/// Warns about events and states that the machine lacks, and returns the number of rows that use them.
 fn warn_unknown_names(definition: &MachineDefinition, found: &Scan) -> u64 {
     let words = Vocabulary::of(definition);
     let mut unknown_rows = 0;

@@ -18,7 +18,7 @@ const ROWS_PER_UPDATE: u64 = 1024;
 pub(crate) struct Progress {
     bar: Option<ProgressBar>,
     started: Instant,
-    told: Instant,
+    reported_at: Instant,
     rows: u64,
 }
 
@@ -31,18 +31,18 @@ impl Progress {
             bar
         });
         set_bar(bar.as_ref());
-        Progress { bar, started: Instant::now(), told: Instant::now(), rows: 0 }
+        Progress { bar, started: Instant::now(), reported_at: Instant::now(), rows: 0 }
     }
 
-    /// Updates the progress display while the import checks its file. `row` and `bytes` count the rows and bytes checked so far.
+    /// Shows the rows and bytes checked so far.
     pub(crate) fn checked(&mut self, row: u64, bytes: u64) {
         if !row.is_multiple_of(ROWS_PER_UPDATE) {
             return;
         }
         match &self.bar {
             Some(bar) => bar.set_position(bytes),
-            None if self.told.elapsed() >= REPORT_INTERVAL => {
-                self.told = Instant::now();
+            None if self.reported_at.elapsed() >= REPORT_INTERVAL => {
+                self.reported_at = Instant::now();
                 note(&format!("checking: {} rows", number(row)));
             }
             None => {}
@@ -53,7 +53,7 @@ impl Progress {
     pub(crate) fn start(&mut self, rows: u64) {
         self.rows = rows;
         self.started = Instant::now();
-        self.told = Instant::now();
+        self.reported_at = Instant::now();
         if let Some(bar) = self.bar.take() {
             bar.finish_and_clear();
             let bar = ProgressBar::new(rows);
@@ -65,18 +65,18 @@ impl Progress {
         }
     }
 
-    /// Shows the number of answered rows. `stalled`: the time without an answer.
-    pub(crate) fn answered(&mut self, rows: u64, stalled: Option<Duration>) {
+    /// Shows the number of completed rows. `stalled` is the time without a response.
+    pub(crate) fn completed(&mut self, rows: u64, stalled: Option<Duration>) {
         if let Some(bar) = &self.bar {
             bar.set_position(rows);
             let rate = || format!("{} rows/s", number(rate(rows, self.started.elapsed())));
             bar.set_message(stalled.map_or_else(rate, waiting));
             return;
         }
-        if self.told.elapsed() < REPORT_INTERVAL {
+        if self.reported_at.elapsed() < REPORT_INTERVAL {
             return;
         }
-        self.told = Instant::now();
+        self.reported_at = Instant::now();
         let percent = rows * 100 / self.rows.max(1);
         let rate = rate(rows, self.started.elapsed());
         let text =
@@ -87,7 +87,7 @@ impl Progress {
         }
     }
 
-    /// Removes the progress bar from the terminal. Returns the time spent in the current phase of the import (checking rows or proposing them).
+    /// Removes the bar, and returns the duration of the current pass.
     pub(crate) fn finish(&mut self) -> Duration {
         if let Some(bar) = self.bar.take() {
             bar.finish_and_clear();
@@ -104,10 +104,9 @@ pub(crate) fn rate(rows: u64, time: Duration) -> u64 {
 }
 
 fn waiting(time: Duration) -> String {
-    format!("no answer for {} s", time.as_secs())
+    format!("no response for {} s", time.as_secs())
 }
 
 fn style(template: &str) -> ProgressStyle {
-    // If the template of the progress bar is invalid, use the default style instead of failing.
     ProgressStyle::with_template(template).unwrap_or_else(|_| ProgressStyle::default_bar())
 }

@@ -20,13 +20,13 @@ pub(crate) fn refuse_overwrite(import: &Path, chosen: Option<&Path>) -> Result<(
     let beside = with_suffix(import, ".rejected.csv");
     let rejected = chosen.unwrap_or(&beside);
     let what = if is_same_file(import, rejected) {
-        format!("{} is the imported file itself: rejected rows would replace it", rejected.display())
+        format!("{} is the input file; rejected rows would overwrite it", rejected.display())
     } else if let Err(error) = check_replaceable(rejected) {
         error.to_string()
     } else {
         return Ok(());
     };
-    Err(CliError::usage(what).hint("name another file with --rejected"))
+    Err(CliError::usage(what).hint("choose another file with --rejected"))
 }
 
 /// Fails if `path` is a regular file with content other than rejected rows.
@@ -38,7 +38,7 @@ fn check_replaceable(path: &Path) -> io::Result<()> {
     if header.is_ok_and(|header| header.iter().rev().take(2).eq(["rejected_detail", "rejected_code"])) {
         return Ok(());
     }
-    let what = format!("{} exists and is not a file of rejected rows", path.display());
+    let what = format!("{} exists and does not contain rejected rows", path.display());
     Err(io::Error::new(io::ErrorKind::AlreadyExists, what))
 }
 
@@ -69,7 +69,7 @@ pub(crate) struct RejectedRow {
     pub(crate) number: u64,
     pub(crate) line: u64,
     pub(crate) cells: Vec<String>,
-    /// The code and the detail of the rejection. `None` if the cluster has forgotten the answer.
+    /// The code and the detail of the rejection. `None` if the cluster no longer has the reply.
     pub(crate) reason: Option<(&'static str, String)>,
 }
 
@@ -79,13 +79,11 @@ pub(crate) struct RejectedFile {
     path: PathBuf,
     columns: Vec<String>,
     writer: Option<csv::Writer<File>>,
-    /// True if the user gave no path for the file of rejected rows (`--rejected`). In that case, the import falls back to the current directory if it
-    /// cannot create the file at the default path.
+    /// Whether `--rejected` was omitted. The file then falls back to the current directory if the default path is not writable.
     is_default: bool,
     /// The file of rejected rows from an earlier import, if there is one.
     known: Option<KnownRows>,
-    /// The paths `(new, old)` of two files of rejected rows. This import writes `new`; an earlier import wrote `old`. At the end, `new` is renamed to
-    /// `old`. `None` if there is no old file to replace.
+    /// The file being written, and the file from an earlier import that it replaces at the end.
     replaces: Option<(PathBuf, PathBuf)>,
 }
 
@@ -163,8 +161,8 @@ impl RejectedFile {
         self.record(place.into_iter().chain(cells).chain([*code, detail.as_str()]))
     }
 
-    /// Preserves the previous import's rejections when this import stops early: copies those after row number `answered` to the new file.
-    pub(crate) fn keep_rest(&mut self, source: &Source, answered: u64) -> Result<(), CliError> {
+    /// Preserves the previous import's rejections when this import stops early: copies those after row number `completed` to the new file.
+    pub(crate) fn keep_rest(&mut self, source: &Source, completed: u64) -> Result<(), CliError> {
         if self.writer.is_none() || self.known.is_none() {
             return Ok(());
         }
@@ -172,7 +170,7 @@ impl RejectedFile {
         while self.known.as_ref().is_some_and(|known| known.next.is_some())
             && let Some(row) = rows.next_row()?
         {
-            if row.number > answered {
+            if row.number > completed {
                 let Row { number, line, cells, .. } = row;
                 self.write(&RejectedRow { number, line, cells, reason: None })?;
             }
@@ -201,7 +199,7 @@ impl RejectedFile {
                 let beside = self.path.clone();
                 self.path = PathBuf::from(beside.file_name().unwrap_or(beside.as_os_str()));
                 warn(&format!(
-                    "cannot write {} ({error}); rejected rows go to {}",
+                    "cannot write {} ({error}); writing rejected rows to {}",
                     beside.display(),
                     self.path.display()
                 ));

@@ -9,7 +9,7 @@ use crate::error::CliError;
 use crate::import::progress::rate;
 use crate::output::{Output, number};
 
-/// Counts the rows of an imported file by outcome, such as committed, ignored or rejected.
+/// Rows by outcome.
 #[derive(Clone, Default, Debug, Serialize)]
 pub(crate) struct Counts {
     /// The number of instances that this import created.
@@ -21,11 +21,10 @@ pub(crate) struct Counts {
     pub(crate) rejected: u64,
     /// The number of rejected rows for each rejection code.
     pub(crate) rejected_by_code: BTreeMap<String, u64>,
-    /// The number of rows that an earlier import had already proposed, and for which the cluster returned its stored reply.
-    /// These rows are also counted as committed, ignored or rejected.
-    pub(crate) answered_before: u64,
-    /// Rows that an earlier import proposed and for which the cluster no longer has the answer.
-    pub(crate) answered_earlier: u64,
+    /// Rows whose reply to an earlier import was replayed. They also count as committed, ignored or rejected.
+    pub(crate) replayed: u64,
+    /// Rows that an earlier import proposed, and whose replies have expired.
+    pub(crate) reply_expired: u64,
 }
 
 /// The result of an import.
@@ -47,7 +46,7 @@ pub(crate) struct Report {
 
 /// The result of a dry run.
 #[derive(Debug, Serialize)]
-pub(crate) struct DryReport {
+pub(crate) struct DryRunReport {
     pub(crate) file: String,
     pub(crate) machine: String,
     pub(crate) dry_run: bool,
@@ -55,16 +54,16 @@ pub(crate) struct DryReport {
     pub(crate) ids: u64,
     /// False if the file has too many different ids to count; then `ids` is only a lower bound.
     pub(crate) ids_exact: bool,
-    /// For each event name, the number of rows in the imported file that propose this event.
+    /// Rows by event.
     pub(crate) events: BTreeMap<String, u64>,
-    /// For each state, the number of rows in the imported file that propose a transition to this state (column `to`).
+    /// Rows by target state.
     pub(crate) targets: BTreeMap<String, u64>,
 }
 
 impl Counts {
-    /// The number of rows of the imported file that the cluster has processed, including rejected rows.
+    /// The number of completed rows.
     pub(crate) fn rows(&self) -> u64 {
-        self.committed + self.ignored + self.rejected + self.answered_earlier
+        self.committed + self.ignored + self.rejected + self.reply_expired
     }
 }
 
@@ -81,30 +80,30 @@ impl Report {
         let counts = &self.counts;
         let mut rows = vec![
             row("rows", self.rows),
-            row("ids created", counts.created),
-            row("ids that existed", counts.existed),
+            row("instances created", counts.created),
+            row("instances existing", counts.existed),
             row("committed", counts.committed),
             row("ignored", counts.ignored),
             row("rejected", counts.rejected),
         ];
         rows.extend(counts.rejected_by_code.iter().map(|(code, count)| row(&format!("- {code}"), *count)));
-        if counts.answered_earlier > 0 {
-            rows.push(row("answered earlier", counts.answered_earlier));
+        if counts.reply_expired > 0 {
+            rows.push(row("imported earlier (reply expired)", counts.reply_expired));
         }
-        if counts.answered_before > 0 {
-            rows.push(row("rows decided by an earlier import", counts.answered_before));
+        if counts.replayed > 0 {
+            rows.push(row("imported earlier (reply replayed)", counts.replayed));
         }
         let seconds = format!("{}.{:01} s", self.elapsed_ms / 1000, self.elapsed_ms % 1000 / 100);
         rows.push(vec!["elapsed".to_owned(), seconds]);
         rows.push(vec!["rate".to_owned(), format!("{} rows/s", number(self.rows_per_s))]);
         if let Some(file) = &self.rejected_file {
-            rows.push(vec!["rejected rows in".to_owned(), file.clone()]);
+            rows.push(vec!["rejected rows file".to_owned(), file.clone()]);
         }
         output.table(&["IMPORT", &self.machine], rows)
     }
 }
 
-impl DryReport {
+impl DryRunReport {
     pub(crate) fn write(&self, output: &mut Output) -> Result<(), CliError> {
         if !output.is_table() {
             return output.value(self);

@@ -35,18 +35,18 @@ impl RowFields {
     /// # Errors
     /// A message that says why the row is invalid.
     pub(crate) fn check(self) -> Result<(String, Propose), String> {
-        quorate_machine::check_id(&self.id).map_err(|why| format!("`id`: {why}"))?;
+        quorate_machine::check_id(&self.id).map_err(|reason| format!("`id`: {reason}"))?;
         let (name, column) = match (self.event.is_empty(), self.to.is_empty()) {
             (false, true) => (&self.event, "event"),
             (true, false) => (&self.to, "to"),
             (false, false) => {
-                return Err("both `event` and `to` are given; a row names one of them".to_owned());
+                return Err("`event` and `to` are mutually exclusive".to_owned());
             }
             (true, true) => {
-                return Err("neither `event` nor `to` is given; a row names one of them".to_owned());
+                return Err("either `event` or `to` is required".to_owned());
             }
         };
-        quorate_machine::check_name(name).map_err(|why| format!("`{column}`: {why}"))?;
+        quorate_machine::check_name(name).map_err(|reason| format!("`{column}`: {reason}"))?;
         let data = (!self.data.is_empty()).then_some(self.data);
         // Skip the exact size check if the data fits even in the worst case, in which JSON escaping turns each byte into six.
         let most = |(key, value): (&String, &Value)| Some(6 * (key.len() + value.as_str()?.len() + 2));
@@ -57,7 +57,7 @@ impl RowFields {
             let bytes = serde_json::to_string(data).map_err(|error| error.to_string())?.len();
             if bytes > quorate_machine::MAX_DATA_BYTES {
                 let max_bytes = quorate_machine::MAX_DATA_BYTES;
-                return Err(format!("the data has {bytes} bytes, the limit is {max_bytes}"));
+                return Err(format!("the data is too large: {bytes} bytes (maximum {max_bytes})"));
             }
         }
         let some = |text: String| (!text.is_empty()).then_some(text);
@@ -78,7 +78,7 @@ mod tests {
     use super::RowFields;
 
     #[test]
-    fn the_size_of_the_data_is_that_of_its_json() {
+    fn data_is_measured_as_json() {
         let fits = |text: &str| {
             let data = [("k".to_owned(), text.repeat(quorate_machine::MAX_DATA_BYTES / 6).into())]
                 .into_iter()

@@ -26,8 +26,8 @@ use crate::import::session::Session;
 use crate::import::source::Source;
 use crate::import::window::Window;
 
-/// A batch takes no more rows when it has this size, in bytes (see `Row::weight`).
-const MAX_BATCH_BYTES: usize = 2 << 20;
+/// The maximum total [`Row::weight`] of a batch. The client splits it further into requests that proxies handle.
+const MAX_BATCH_WEIGHT: usize = 2 << 20;
 /// The interval between two updates of the progress.
 const PROGRESS_INTERVAL: Duration = Duration::from_millis(200);
 
@@ -41,8 +41,7 @@ pub(crate) struct Runner<'a> {
     rejected: &'a mut RejectedFile,
     window: Window<RejectedRow>,
     known: KnownIds,
-    /// The import sends only one row at a time for each instance. This map holds the rows that wait for their turn, by instance id. An id is in the
-    /// map while one of its rows is in `ready` or in flight.
+    /// Rows waiting for the previous row of their instance. An id is in the map while one of its rows is ready or in flight, so the map has at most `max_inflight` entries.
     ///
     /// Invariant: the map has at most `max_inflight` ids.
     queues: HashMap<String, VecDeque<Row>>,
@@ -51,7 +50,7 @@ pub(crate) struct Runner<'a> {
     running: JoinSet<Result<CompletedBatch, CliError>>,
 }
 
-/// The rows of an answered batch and their outcomes, in the same order; see [`Session::answer`].
+/// The rows of a batch and their outcomes, in the same order.
 type CompletedBatch = (Vec<Row>, Vec<Option<Outcome>>);
 
 impl<'a> Runner<'a> {
@@ -95,7 +94,7 @@ impl<'a> Runner<'a> {
             tokio::select! {
                 done = self.running.join_next() => {
                     let Some(done) = done else { return Ok(()) };
-                    let done = done.map_err(|error| CliError::new(Exit::Error, format!("a bug: {error}")))?;
+                    let done = done.map_err(|error| CliError::new(Exit::Error, format!("import task failed: {error}")))?;
                     let (rows, outcomes) = done.map_err(|failure| match failure.exit == Exit::Unavailable && !self.running.is_empty() {
                         // Another batch is still in flight and may be applied.
                         true => CliError { exit: Exit::Unknown, ..failure },
@@ -103,14 +102,14 @@ impl<'a> Runner<'a> {
                     })?;
                     rows.into_iter().zip(outcomes).try_for_each(|(row, outcome)| self.settle(row, outcome))?;
                 }
-                _ = tick.tick() => progress.answered(self.counts.rows(), self.session.watchdog.stalled()),
+                _ = tick.tick() => progress.completed(self.counts.rows(), self.session.watchdog.stalled()),
                 _ = &mut interrupted => return Err(CliError::new(Exit::Error, "interrupted")),
             }
         }
     }
 
-    /// Returns the row number up to which the cluster has answered all rows.
-    pub(crate) fn answered(&self) -> u64 {
+    /// The number of the last row up to which all rows are complete.
+    pub(crate) fn completed(&self) -> u64 {
         self.window.frontier()
     }
 
@@ -127,7 +126,7 @@ impl<'a> Runner<'a> {
         }
     }
 
-    /// Takes rows of the imported file from the queue `ready`, and sends them to the cluster in batches.
+    /// Sends the ready rows in batches.
     fn start(&mut self) {
         // Limit a batch to half of `max_inflight`, so that the cluster can work on one batch while this program prepares the next.
         // Also limit the number of batches in flight: waiting rows then form a few large batches, which cost less than many small ones.
@@ -136,7 +135,7 @@ impl<'a> Runner<'a> {
         while !self.ready.is_empty() && self.running.len() < self.max_inflight.div_ceil(max_len) {
             let (mut rows, mut lines, mut bytes) = (Vec::new(), Vec::new(), 0);
             while rows.len() < max_len
-                && bytes < MAX_BATCH_BYTES
+                && bytes < MAX_BATCH_WEIGHT
                 && let Some(mut row) = self.ready.pop_front()
             {
                 bytes += row.weight();
@@ -147,16 +146,16 @@ impl<'a> Runner<'a> {
                 rows.push(row);
             }
             let session = Arc::clone(&self.session);
-            self.running
-                .spawn(async move { session.answer(&rows, lines).await.map(|outcomes| (rows, outcomes)) });
+            self.running.spawn(async move {
+                session.send_batch(&rows, lines).await.map(|outcomes| (rows, outcomes))
+            });
         }
     }
 
     /// Records the outcome of a request for one row of the imported file. Then queues the next request for the same instance, if there is one.
     fn settle(&mut self, mut row: Row, outcome: Option<Outcome>) -> Result<(), CliError> {
         let queue = self.queues.get_mut(&row.id).expect("each row in flight has a lane");
-        let is_refused =
-            matches!(&outcome, Some(Outcome::Rejected(why)) if why.code != RejectionCode::AlreadyExists);
+        let is_refused = matches!(&outcome, Some(Outcome::Rejected(reason)) if reason.code != RejectionCode::AlreadyExists);
         if std::mem::take(&mut row.creates) && !is_refused {
             // A repeated import gets the stored reply `Created` again. Count the instance as new only if it was created after this import began.
             match outcome {
@@ -174,15 +173,15 @@ impl<'a> Runner<'a> {
         }
         let (Row { number, line, cells, .. }, is_forgotten) = (row, outcome.is_none());
         let reason = self.count(outcome)?;
-        let told = (reason.is_some() || is_forgotten).then_some(RejectedRow { number, line, cells, reason });
-        self.window.answer(number, told).iter().try_for_each(|row| self.rejected.write(row))
+        let text = (reason.is_some() || is_forgotten).then_some(RejectedRow { number, line, cells, reason });
+        self.window.complete(number, text).iter().try_for_each(|row| self.rejected.write(row))
     }
 
     /// Adds the outcome of one imported row to `counts`. If the cluster rejected the row, returns the reason.
     fn count(&mut self, outcome: Option<Outcome>) -> Result<Option<(&'static str, String)>, CliError> {
         let counts = &mut *self.counts;
         let (count, index, reason) = match outcome {
-            None => (&mut counts.answered_earlier, None, None),
+            None => (&mut counts.reply_expired, None, None),
             Some(Outcome::Committed(committed)) => (&mut counts.committed, Some(committed.index), None),
             Some(Outcome::Ignored(ignored)) => (&mut counts.ignored, Some(ignored.index), None),
             Some(Outcome::Rejected(rejection)) => {
@@ -191,11 +190,11 @@ impl<'a> Runner<'a> {
                 (&mut counts.rejected, rejection.index, Some((code, rejection.detail)))
             }
             Some(Outcome::Created(_)) => {
-                return Err(CliError::new(Exit::Error, "the cluster answered a proposal with a creation"));
+                return Err(CliError::new(Exit::Error, "unexpected outcome `created` for a proposal"));
             }
         };
         *count += 1;
-        counts.answered_before += u64::from(index.is_some_and(|index| index <= self.start_index));
+        counts.replayed += u64::from(index.is_some_and(|index| index <= self.start_index));
         Ok(reason)
     }
 }

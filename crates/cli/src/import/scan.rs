@@ -8,8 +8,7 @@ use crate::import::known_ids::KnownIds;
 use crate::import::progress::Progress;
 use crate::import::source::Source;
 
-/// An import counts the rows of its file for each event name and for each target state. Each of these two maps holds at most this many names. Further
-/// names are not counted.
+/// The maximum number of distinct events, and of target states, that are counted.
 const MAX_NAMES: usize = 1000;
 
 /// The result of the first pass of an import, which checks and counts the rows.
@@ -20,7 +19,7 @@ pub(crate) struct Scan {
     /// The number of different ids, or a lower bound if `ids_exact` is false.
     pub(crate) ids: u64,
     pub(crate) ids_exact: bool,
-    /// For each event name, the number of rows in the imported file that propose this event. `targets` has the same counts for target states.
+    /// Rows by event.
     pub(crate) events: BTreeMap<String, u64>,
     pub(crate) targets: BTreeMap<String, u64>,
     /// The session id of the import: a hash of the imported file's content and the machine name.

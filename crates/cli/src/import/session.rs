@@ -16,12 +16,12 @@ use quorate_client::{Client, ClientError};
 use crate::error::CliError;
 use crate::import::row::Row;
 
-/// The pause before a failed call is repeated.
-const PAUSE: Duration = Duration::from_millis(250);
+/// The delay before a retry.
+const RETRY_DELAY: Duration = Duration::from_millis(250);
 /// The minimum timeout of a request, so that it has time to connect even if the import's own timeout has almost expired.
 const MIN_CALL_TIME: Duration = Duration::from_secs(1);
 
-/// Data shared by all requests of an import: the client, the machine name, the session id and the time of the cluster's last answer.
+/// State shared by all requests of an import.
 #[derive(Debug)]
 pub(crate) struct Session {
     pub(crate) client: Client,
@@ -30,13 +30,12 @@ pub(crate) struct Session {
     pub(crate) watchdog: Watchdog,
 }
 
-/// The time of the last answer of the cluster.
+/// Fails the import when the cluster stops responding.
 #[derive(Debug)]
 pub(crate) struct Watchdog {
     started: Instant,
-    /// The time of the last answer of the cluster, in milliseconds after `started`.
+    /// The time of the last response, in milliseconds after `started`.
     last_response_ms: AtomicU64,
-    /// The import fails after this time without any answer.
     timeout: Duration,
     /// Whether any row of this run was applied or may have been. From then on, the import never reports that nothing happened.
     maybe_applied: AtomicBool,
@@ -54,9 +53,8 @@ impl Session {
         Mutation { event, to, data, expect, ..self.line(row, 2 * row.number, acknowledged) }
     }
 
-    /// Sends the requests in `lines` as a batch, and retries until the cluster has answered all of them. `rows` holds the imported row for each
-    /// request. A request's outcome is `None` if an earlier import sent the same request and the cluster has forgotten the answer.
-    pub(crate) async fn answer(
+    /// Sends `lines`, one for each of `rows`, and retries until all have a response. An outcome is `None` if an earlier import sent the line and its reply has expired.
+    pub(crate) async fn send_batch(
         &self,
         rows: &[Row],
         mut lines: Vec<Mutation>,
@@ -67,7 +65,7 @@ impl Session {
             let sent = &lines;
             let propose = |client: Client| async move {
                 let result = client.propose_all(sent).await;
-                let is_refused = |answer: &BatchAnswer| matches!(answer, BatchAnswer::Problem(problem) if problem.applied == WasApplied::No);
+                let is_refused = |response: &BatchAnswer| matches!(response, BatchAnswer::Problem(problem) if problem.applied == WasApplied::No);
                 let refused = result.as_ref().map_or_else(
                     |error| error.applied() == WasApplied::No,
                     |responses| responses.iter().all(is_refused),
@@ -77,17 +75,14 @@ impl Session {
             };
             let responses = self.send_with_retry(propose).await?;
             let responses = responses.ok_or_else(|| {
-                CliError::new(
-                    Exit::Error,
-                    "unexpected reply to a batch: the session or its answers have expired",
-                )
+                CliError::new(Exit::Error, "unexpected response to a batch: the session has expired")
             })?;
-            if responses.iter().any(|answer| matches!(answer, BatchAnswer::Outcome(_))) {
+            if responses.iter().any(|response| matches!(response, BatchAnswer::Outcome(_))) {
                 self.watchdog.reset();
             }
             let mut again = Vec::new();
-            for ((answer, line), place) in responses.into_iter().zip(lines).zip(places) {
-                match answer {
+            for ((response, line), place) in responses.into_iter().zip(lines).zip(places) {
+                match response {
                     BatchAnswer::Outcome(outcome) => outcomes[place] = Some(outcome),
                     BatchAnswer::Problem(problem) => {
                         if self.should_retry(problem.into(), Some(rows[place].line))? {
@@ -100,23 +95,24 @@ impl Session {
                 return Ok(outcomes);
             }
             (lines, places) = again.into_iter().unzip();
-            tokio::time::sleep(PAUSE).await;
+            tokio::time::sleep(RETRY_DELAY).await;
         }
     }
 
     /// The newest definition of the machine.
     pub(crate) async fn definition(&self) -> Result<MachineDefinition, CliError> {
-        let asked = self.send_with_retry(|client| async move { client.machine(&self.machine).await }).await?;
+        let requests =
+            self.send_with_retry(|client| async move { client.machine(&self.machine).await }).await?;
         self.watchdog.reset();
-        asked.ok_or_else(|| {
+        requests.ok_or_else(|| {
             CliError::new(
                 Exit::Error,
-                "unexpected reply when reading the definition: the session or its answers have expired",
+                "unexpected response when reading the definition: the session has expired",
             )
         })
     }
 
-    /// Returns the highest commit index of all nodes, or 0 if no node answers. The import uses it to recognise replies to an earlier import.
+    /// Returns the highest commit index of all nodes, or 0 if no node responds. The import uses it to recognise replies to an earlier import.
     pub(crate) async fn committed(&self) -> u64 {
         let members = self.client.cluster().await.map(|status| status.members).unwrap_or_default();
         members.iter().map(|member| member.commit).max().unwrap_or_default()
@@ -127,8 +123,8 @@ impl Session {
         let opened = self.send_with_retry(|client| async move { client.open_session(self.id).await }).await?;
         self.watchdog.reset();
         opened.map(|_| ()).ok_or_else(|| {
-            let what = "the cluster no longer keeps its answers to an earlier import of this file, so it is unknown which rows were applied";
-            CliError::new(Exit::Unknown, what).hint("check which instances exist and their states, and import a file of the rows that are missing")
+            let what = "the session of an earlier import of this file has expired, so it is unknown which rows were applied";
+            CliError::new(Exit::Unknown, what).hint("check the instances, and import a file with only the missing rows")
         })
     }
 
@@ -150,13 +146,13 @@ impl Session {
             // A call to a node that hangs must not outlast the timeout of the whole import.
             let call_timeout = self.watchdog.time_left().max(MIN_CALL_TIME);
             let error = match call(self.client.with_timeout(call_timeout)).await {
-                Ok(answer) => return Ok(Some(answer)),
+                Ok(response) => return Ok(Some(response)),
                 Err(error) => error,
             };
             if !self.should_retry(error, None)? {
                 return Ok(None);
             }
-            tokio::time::sleep(PAUSE).await;
+            tokio::time::sleep(RETRY_DELAY).await;
         }
     }
 
@@ -176,8 +172,10 @@ impl Session {
             | ClientError::InvalidResponse { .. }
             | _ => {
                 let failure = CliError::from(error);
-                let place = line.map(|line| format!("line {line}: ")).unwrap_or_default();
-                Err(CliError { message: format!("{place}{}", failure.message), ..failure })
+                Err(match line {
+                    Some(line) => failure.context(format_args!("line {line}")),
+                    None => failure,
+                })
             }
         }
     }
@@ -193,7 +191,7 @@ impl Watchdog {
         }
     }
 
-    /// Returns the time since the cluster's last answer, if it is at least two seconds.
+    /// Returns the time since the last response, if it is at least two seconds.
     pub(crate) fn stalled(&self) -> Option<Duration> {
         Some(self.since_response()).filter(|time| *time >= Duration::from_secs(2))
     }
@@ -206,7 +204,7 @@ impl Watchdog {
     fn miss(&self, error: &ClientError) -> Result<(), CliError> {
         let time = self.since_response();
         if time >= self.timeout {
-            let what = format!("no answer for {} s: {error}", time.as_secs());
+            let what = format!("no response for {} s: {error}", time.as_secs());
             // Repeating the import is safe in both cases, because it uses the same request ids.
             let unknown =
                 error.applied() == WasApplied::Unknown || self.maybe_applied.load(Ordering::Relaxed);
@@ -228,8 +226,6 @@ impl Watchdog {
 
 #[cfg(test)]
 mod tests {
-    use hyper::service::service_fn;
-    use hyper_util::rt::TokioIo;
     use quorate_client::{ClientConfig, Endpoint, RetryPolicy};
 
     use super::*;
@@ -242,29 +238,23 @@ mod tests {
     ) -> Result<Vec<Option<Outcome>>, CliError> {
         let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
         let endpoint = Endpoint::parse(&listener.local_addr().unwrap().to_string()).unwrap();
-        tokio::spawn(async move {
-            let requests = AtomicU64::new(0);
-            let service = service_fn(|_| {
-                let body = if requests.fetch_add(1, Ordering::Relaxed) == 0 { first } else { later };
-                std::future::ready(hyper::Response::builder().body(format!("{body}\n")))
-            });
-            while let Ok((stream, _)) = listener.accept().await {
-                let _ = hyper::server::conn::http1::Builder::new()
-                    .serve_connection(TokioIo::new(stream), &service)
-                    .await;
-            }
-        });
+        let is_first = std::sync::Arc::new(AtomicBool::new(true));
+        let respond = move || {
+            let body = if is_first.swap(false, Ordering::Relaxed) { first } else { later };
+            std::future::ready(format!("{body}\n"))
+        };
+        tokio::spawn(axum::serve(listener, axum::Router::new().fallback(respond)).into_future());
         let retry = RetryPolicy::never();
         let client = Client::new(ClientConfig::new(vec![endpoint]).with_retry(retry)).unwrap();
         let session = Session { client, machine: "m".to_owned(), id: 1, watchdog: Watchdog::new(timeout) };
         let (id, propose) = ("a".to_owned(), Propose::default());
         let row = Row { number: 1, line: 1, id, creates: true, propose, cells: Vec::new() };
         let lines = vec![session.creation(&row, 0); 2];
-        session.answer(&[row.clone(), row], lines).await
+        session.send_batch(&[row.clone(), row], lines).await
     }
 
     #[tokio::test]
-    async fn only_failed_lines_are_sent_again_and_each_outcome_belongs_to_its_row() {
+    async fn only_failed_lines_are_retried() {
         let rejected =
             r#"{"line":1,"outcome":"rejected","code":"final","detail":"no","revision":7,"version":1}"#;
         let first = r#"{"line":1,"code":"request_id_expired"}
@@ -275,7 +265,7 @@ mod tests {
 
     /// Regression test: the exit code depended on the last attempt only, and said that nothing had happened.
     #[tokio::test]
-    async fn an_import_that_gives_up_after_a_timeout_does_not_claim_that_nothing_happened() {
+    async fn giving_up_after_a_timeout_is_an_unknown_outcome() {
         let timed_out = r#"{"line":1,"code":"timed_out","applied":"unknown"}
             {"line":2,"code":"not_ready","applied":"no"}"#;
         let refused = r#"{"line":1,"code":"no_leader","applied":"no"}

@@ -74,16 +74,16 @@ impl Source {
     pub(crate) fn open(path: &Path) -> Result<Source, CliError> {
         let metadata = std::fs::metadata(path).map_err(|error| CliError::file(path, "read", &error))?;
         if !metadata.is_file() {
-            let what = format!("{} is not a regular file: an import reads it twice", path.display());
+            let what = format!("{} is not a regular file; an import reads its input twice", path.display());
             return Err(CliError::usage(what).hint("save the rows to a file first"));
         }
-        let ending = path.extension().map(|ending| ending.to_string_lossy().to_ascii_lowercase());
-        let is_jsonl = match ending.as_deref() {
+        let extension = path.extension().map(|extension| extension.to_string_lossy().to_ascii_lowercase());
+        let is_jsonl = match extension.as_deref() {
             Some("csv") => false,
             Some("jsonl" | "ndjson") => true,
             Some(_) | None => {
                 let what = format!("{}: cannot tell the format from the file name", path.display());
-                return Err(CliError::usage(what).hint("name it .csv or .jsonl"));
+                return Err(CliError::usage(what).hint("use the extension .csv or .jsonl"));
             }
         };
         let modified = metadata.modified().ok();
@@ -132,7 +132,7 @@ impl Rows {
             Reader::Jsonl { reader, line } => next_jsonl(&self.path, reader, line)?,
         };
         let Some((line, parts, cells)) = read else { return Ok(None) };
-        let (id, propose) = parts.check().map_err(|why| wrong(&self.path, line, &why))?;
+        let (id, propose) = parts.check().map_err(|reason| invalid(&self.path, line, &reason))?;
         let number = self.next_number;
         self.next_number += 1;
         Ok(Some(Row { number, line, id, creates: false, propose, cells }))
@@ -158,8 +158,8 @@ impl Rows {
 impl Read for MeteredFile {
     fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
         if self.since_row.get() > MAX_ROW_BYTES {
-            let why = format!("one row is longer than {MAX_ROW_BYTES} bytes: is a quote not closed?");
-            return Err(io::Error::new(io::ErrorKind::InvalidData, why));
+            let reason = format!("the row exceeds {MAX_ROW_BYTES} bytes; check for an unclosed quote");
+            return Err(io::Error::new(io::ErrorKind::InvalidData, reason));
         }
         let count = self.file.read(buffer)?;
         self.hash.update(&buffer[..count]);
@@ -175,24 +175,24 @@ type Found = Option<(u64, RowFields, Vec<String>)>;
 
 fn header(path: &Path, csv: &mut csv::Reader<MeteredFile>) -> Result<Vec<String>, CliError> {
     let Some((_, columns)) = cells(path, csv, &[])? else {
-        let what = format!("{} is empty: the first line names the columns", path.display());
+        let what = format!("{} is empty; expected a header line", path.display());
         return Err(CliError::new(Exit::Error, what));
     };
     let found = columns.join(", ");
     let has = |name: &str| columns.iter().any(|column| column == name);
-    let bad = |why: String| Err(wrong(path, 1, &why));
+    let bad = |reason: String| Err(invalid(path, 1, &reason));
     if !has("id") {
-        return bad(format!("there is no column `id`; the columns are: {found}"));
+        return bad(format!("missing column `id`; found: {found}"));
     }
     if !has("event") && !has("to") {
-        return bad(format!("there is no column `event` or `to`; the columns are: {found}"));
+        return bad(format!("missing column `event` or `to`; found: {found}"));
     }
     for (position, column) in columns.iter().enumerate() {
         if column.is_empty() {
             return bad(format!("column {} has no name", position + 1));
         }
         if columns[..position].contains(column) {
-            return bad(format!("the column `{column}` appears twice"));
+            return bad(format!("duplicate column `{column}`"));
         }
     }
     Ok(columns)
@@ -201,8 +201,8 @@ fn header(path: &Path, csv: &mut csv::Reader<MeteredFile>) -> Result<Vec<String>
 fn next_csv(path: &Path, csv: &mut csv::Reader<MeteredFile>, columns: &[String]) -> Result<Found, CliError> {
     let Some((line, cells)) = cells(path, csv, columns)? else { return Ok(None) };
     if cells.len() != columns.len() {
-        let why = format!("the row has {} columns, the header has {}", cells.len(), columns.len());
-        return Err(wrong(path, line, &why));
+        let reason = format!("the row has {} columns, but the header has {}", cells.len(), columns.len());
+        return Err(invalid(path, line, &reason));
     }
     let mut parts = RowFields::default();
     for (column, cell) in columns.iter().zip(&cells) {
@@ -244,7 +244,7 @@ fn cells(
         let text = std::str::from_utf8(bytes).map_err(|_| {
             let name =
                 columns.get(position).map_or_else(|| (position + 1).to_string(), |name| format!("`{name}`"));
-            wrong(path, line, &format!("column {name} is not UTF-8"))
+            invalid(path, line, &format!("column {name} is not valid UTF-8"))
         })?;
         texts.push(text.to_owned());
     }
@@ -267,13 +267,13 @@ fn read_failure(path: &Path, line: u64, error: csv::Error) -> CliError {
         csv::ErrorKind::Io(error) if error.kind() != io::ErrorKind::InvalidData => {
             CliError::file(path, "read", &error)
         }
-        csv::ErrorKind::Io(error) => wrong(path, line, &error.to_string()),
+        csv::ErrorKind::Io(error) => invalid(path, line, &error.to_string()),
         csv::ErrorKind::Utf8 { .. }
         | csv::ErrorKind::UnequalLengths { .. }
         | csv::ErrorKind::Seek
         | csv::ErrorKind::Serialize(_)
         | csv::ErrorKind::Deserialize { .. }
-        | _ => wrong(path, line, &text),
+        | _ => invalid(path, line, &text),
     }
 }
 
@@ -288,16 +288,17 @@ fn next_jsonl(path: &Path, reader: &mut BufReader<MeteredFile>, line: &mut u64) 
         }
         *line += 1;
         if bytes.len() as u64 > MAX_ROW_BYTES {
-            return Err(wrong(path, *line, &format!("the line is longer than {MAX_ROW_BYTES} bytes")));
+            return Err(invalid(path, *line, &format!("the line is longer than {MAX_ROW_BYTES} bytes")));
         }
-        let text = std::str::from_utf8(&bytes).map_err(|_| wrong(path, *line, "the line is not UTF-8"))?;
+        let text =
+            std::str::from_utf8(&bytes).map_err(|_| invalid(path, *line, "the line is not valid UTF-8"))?;
         let text = text.strip_prefix('\u{feff}').filter(|_| *line == 1).unwrap_or(text).trim();
         if text.is_empty() {
             continue;
         }
         let row =
-            serde_json::from_str::<JsonRow>(text).map_err(|error| wrong(path, *line, &message(&error)))?;
-        check_json(text).map_err(|error| wrong(path, *line, &error.to_string()))?;
+            serde_json::from_str::<JsonRow>(text).map_err(|error| invalid(path, *line, &message(&error)))?;
+        check_json(text).map_err(|error| invalid(path, *line, &error.to_string()))?;
         let data =
             if row.data.is_empty() { String::new() } else { Value::Object(row.data.clone()).to_string() };
         let cells = vec![row.id.clone(), row.event.clone(), row.to.clone(), data];
@@ -313,6 +314,6 @@ fn message(error: &serde_json::Error) -> String {
     format!("{text} (column {})", error.column())
 }
 
-fn wrong(path: &Path, line: u64, why: &str) -> CliError {
-    CliError::new(Exit::Error, format!("{}: line {line}: {why}", path.display()))
+fn invalid(path: &Path, line: u64, reason: &str) -> CliError {
+    CliError::new(Exit::Error, format!("{}: line {line}: {reason}", path.display()))
 }

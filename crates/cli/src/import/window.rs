@@ -1,20 +1,20 @@
-//! The sliding window of an import: all rows from the oldest unanswered row to the last row read.
+//! The sliding window of an import: all rows from the oldest incomplete row to the last row read.
 //! It limits the read-ahead, puts rejected rows back into file order, and determines which stored replies the cluster may drop.
 
 use std::collections::VecDeque;
 
 /// The maximum total size of the rows that an import reads ahead, in bytes (see `Row::weight`).
 const MAX_WINDOW_BYTES: usize = 32 * 1024 * 1024;
-/// The maximum number of rows that an import reads ahead, counted from the oldest row that the cluster has not answered yet.
+/// The maximum number of rows that an import reads ahead, counted from the oldest row that the cluster has not completed.
 const MAX_WINDOW_ROWS: usize = 24_576;
-/// The number of most recently answered rows whose replies the cluster must keep, so that a repeated import reports the same counts.
+/// The number of most recently completed rows whose replies the cluster must keep, so that a repeated import reports the same counts.
 /// A row has up to two replies, so `2 * (KEPT_ROWS + MAX_WINDOW_ROWS)` must stay below a session's limit of 262,144 replies.
 const KEPT_ROWS: u64 = 100_000;
 
-/// The sliding window of an import: it spans from the first unanswered row to the last row read. `T` holds the details of a rejected row.
+/// The sliding window of an import: it spans from the first incomplete row to the last row read. `T` holds the details of a rejected row.
 #[derive(Debug)]
 pub(crate) struct Window<T> {
-    /// The row number up to which the cluster has answered all rows.
+    /// The row number up to which the cluster has completed all rows.
     frontier: u64,
     slots: VecDeque<Slot<T>>,
     bytes: usize,
@@ -23,8 +23,8 @@ pub(crate) struct Window<T> {
 #[derive(Debug)]
 struct Slot<T> {
     bytes: usize,
-    /// `None`: the row has no answer yet. `Some(None)`: answered. `Some(Some(_))`: answered, with a record for the file of rejected rows.
-    answered: Option<Option<T>>,
+    /// `None` while the row is pending; the inner value is its record for the file of rejected rows.
+    completed: Option<Option<T>>,
 }
 
 impl<T> Window<T> {
@@ -40,28 +40,28 @@ impl<T> Window<T> {
     /// Records that the import has read the next row of the file. The row's size, `bytes`, counts towards the read-ahead limit.
     pub(crate) fn admit(&mut self, bytes: usize) {
         self.bytes += bytes;
-        self.slots.push_back(Slot { bytes, answered: None });
+        self.slots.push_back(Slot { bytes, completed: None });
     }
 
-    /// Records that the cluster has answered row `number` of the imported file. Then removes all rows before the first unanswered row. Returns the
+    /// Records that the cluster has completed row `number` of the imported file. Then removes all rows before the first incomplete row. Returns the
     /// removed rows that were or may have been rejected, in file order.
-    pub(crate) fn answer(&mut self, number: u64, left: Option<T>) -> Vec<T> {
+    pub(crate) fn complete(&mut self, number: u64, left: Option<T>) -> Vec<T> {
         let position =
             number.checked_sub(self.frontier + 1).and_then(|position| usize::try_from(position).ok());
         if let Some(slot) = position.and_then(|position| self.slots.get_mut(position)) {
-            slot.answered = Some(left);
+            slot.completed = Some(left);
         }
-        let mut told = Vec::new();
-        while self.slots.front().is_some_and(|slot| slot.answered.is_some()) {
+        let mut text = Vec::new();
+        while self.slots.front().is_some_and(|slot| slot.completed.is_some()) {
             let Some(slot) = self.slots.pop_front() else { break };
             self.frontier += 1;
             self.bytes -= slot.bytes;
-            told.extend(slot.answered.flatten());
+            text.extend(slot.completed.flatten());
         }
-        told
+        text
     }
 
-    /// Returns the row number up to which the cluster has answered all rows.
+    /// Returns the row number up to which the cluster has completed all rows.
     pub(crate) fn frontier(&self) -> u64 {
         self.frontier
     }
@@ -78,37 +78,37 @@ mod tests {
     use super::{KEPT_ROWS, MAX_WINDOW_BYTES, MAX_WINDOW_ROWS, Window};
 
     #[test]
-    fn rows_answered_out_of_order_are_told_in_order() {
+    fn rows_completed_out_of_order_are_returned_in_order() {
         let mut window = Window::new();
         (0..4).for_each(|_| window.admit(1));
-        assert!(window.answer(3, Some('c')).is_empty());
-        assert!(window.answer(2, None).is_empty());
-        assert_eq!(window.answer(1, Some('a')), ['a', 'c']);
-        assert_eq!(window.answer(4, Some('d')), ['d']);
+        assert!(window.complete(3, Some('c')).is_empty());
+        assert!(window.complete(2, None).is_empty());
+        assert_eq!(window.complete(1, Some('a')), ['a', 'c']);
+        assert_eq!(window.complete(4, Some('d')), ['d']);
     }
 
     #[test]
-    fn the_window_is_bounded_in_rows_and_in_bytes_and_opens_again() {
+    fn the_window_is_bounded_in_rows_and_bytes() {
         let mut window = Window::<()>::new();
         (0..MAX_WINDOW_ROWS).for_each(|_| window.admit(1));
         assert!(window.is_full());
-        window.answer(2, None);
+        window.complete(2, None);
         assert!(window.is_full(), "the first row still runs");
-        window.answer(1, None);
+        window.complete(1, None);
         assert!(!window.is_full());
         let mut window = Window::<()>::new();
         window.admit(MAX_WINDOW_BYTES);
         assert!(window.is_full());
-        window.answer(1, None);
+        window.complete(1, None);
         assert!(!window.is_full());
     }
 
     #[test]
-    fn replies_are_released_only_far_behind_and_stay_below_what_a_session_keeps() {
+    fn kept_replies_fit_in_a_session() {
         let mut window = Window::<()>::new();
         for number in 1..=KEPT_ROWS + 3 {
             window.admit(1);
-            window.answer(number, None);
+            window.complete(number, None);
         }
         assert_eq!(window.acknowledged(), 6);
         assert!((KEPT_ROWS + MAX_WINDOW_ROWS as u64) * 2 < 262_144);

@@ -1,5 +1,4 @@
-//! Results on stdout: tables for people, and the JSON of the HTTP interface for programs. If the reader closes the pipe (`| head`), the output stops
-//! without an error.
+//! Command output. Results go to stdout as a `table` or as JSON, long lists in `pages`; messages go to `stderr`. A closed pipe (`| head`) ends the output without an error.
 
 pub(crate) mod pages;
 pub(crate) mod stderr;
@@ -16,31 +15,30 @@ use serde::Serialize;
 use crate::error::CliError;
 use crate::output::table::Columns;
 
-/// The format of the results on stdout.
 #[derive(Copy, Clone, PartialEq, Eq, Debug, clap::ValueEnum)]
 pub(crate) enum OutputFormat {
-    /// Print results as a human-readable table
+    /// Human-readable table
     Table,
-    /// Print results as JSON, in the same format as the HTTP API
+    /// JSON, as returned by the HTTP API
     Json,
-    /// One JSON object on each line
+    /// One JSON object per line
     Jsonl,
 }
 
-/// The output of a command.
+/// Writes results to stdout.
 #[derive(Debug)]
 pub(crate) struct Output {
     pub(crate) format: OutputFormat,
     /// Whether the reader has closed the pipe.
     closed: bool,
-    /// The width of the terminal in characters. `None` if the output is not a terminal.
-    line_width: Option<usize>,
+    /// The terminal width, or `None` if stdout is not a terminal.
+    line_width: Option<u16>,
 }
 
 impl Output {
     pub(crate) fn new(format: OutputFormat) -> Output {
         let size = terminal_size::terminal_size_of(io::stdout());
-        Output { format, closed: false, line_width: size.map(|(width, _)| usize::from(width.0)) }
+        Output { format, closed: false, line_width: size.map(|(width, _)| width.0) }
     }
 
     /// Whether the reader has closed the pipe, so that a long list can stop.
@@ -48,7 +46,6 @@ impl Output {
         self.closed
     }
 
-    /// Whether the format is a table.
     pub(crate) fn is_table(&self) -> bool {
         self.format == OutputFormat::Table
     }
@@ -69,23 +66,23 @@ impl Output {
         }
     }
 
-    /// A value as JSON: indented for `json`, on one line for `jsonl`.
+    /// Prints a value as JSON: on one line for `jsonl`, otherwise indented.
     pub(crate) fn value<T: Serialize>(&mut self, value: &T) -> Result<(), CliError> {
         let text = match self.format {
             OutputFormat::Table | OutputFormat::Json => serde_json::to_string_pretty(value),
             OutputFormat::Jsonl => serde_json::to_string(value),
         };
-        let text =
-            text.map_err(|error| CliError::new(Exit::Error, format!("cannot write as JSON: {error}")))?;
+        let text = text
+            .map_err(|error| CliError::new(Exit::Error, format!("cannot serialize the result: {error}")))?;
         self.line(&plain_json(text))
     }
 
-    /// A table with a header.
+    /// Prints a table.
     pub(crate) fn table(&mut self, head: &[&str], rows: Vec<Vec<String>>) -> Result<(), CliError> {
         self.page(&mut Columns::default(), head, rows)
     }
 
-    /// One page of a long table. The first page writes the header and determines the minimum widths of the columns.
+    /// Prints one page of a table. The first page has the header and sets the minimum column widths.
     pub(crate) fn page(
         &mut self,
         columns: &mut Columns,
@@ -96,7 +93,7 @@ impl Output {
         if lines.is_empty() { Ok(()) } else { self.line(&lines.join("\n")) }
     }
 
-    /// The lines of a table.
+    /// Renders a table without printing it.
     pub(crate) fn table_lines(&self, head: &[&str], rows: Vec<Vec<String>>) -> Vec<String> {
         table::lines(&mut Columns::default(), head, rows, self.line_width)
     }
@@ -111,7 +108,7 @@ impl Output {
     }
 }
 
-/// A timestamp of the log, in UTC.
+/// Formats milliseconds since the Unix epoch as RFC 3339 in UTC.
 pub(crate) fn timestamp(time_ms: u64) -> String {
     let time = UNIX_EPOCH.checked_add(Duration::from_millis(time_ms));
     // RFC 3339 has no years after 9999. A timestamp from a broken clock is shown as a number.
@@ -126,12 +123,12 @@ pub(crate) fn entry(term: u64, index: u64) -> String {
     format!("{term}:{index}")
 }
 
-/// A number with its noun, as in `1 row` and `1,234 rows`.
+/// Formats a count with its noun: `1 row`, `1,234 rows`.
 pub(crate) fn pluralize(value: u64, one: &str, several: &str) -> String {
     format!("{} {}", number(value), if value == 1 { one } else { several })
 }
 
-/// A number with separators, as in 1,234,567.
+/// Formats a number with thousands separators.
 pub(crate) fn number(value: u64) -> String {
     let digits = value.to_string();
     let mut text = String::with_capacity(digits.len() + digits.len() / 3);

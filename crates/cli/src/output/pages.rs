@@ -1,4 +1,4 @@
-//! Lists that are requested and written page by page, so that the output of a long list starts at once.
+//! Paginated lists, which are printed as the pages arrive.
 
 use quorate_api::definition::{MachineList, MachineSummary};
 use quorate_api::history::{HistoryPage, HistoryRecord};
@@ -10,12 +10,11 @@ use crate::error::CliError;
 use crate::output::OutputFormat;
 use crate::output::table::Columns;
 
-/// The number of rows in one request: large enough to be quick, small enough to show the first page at once.
+/// The number of rows per request.
 pub(crate) const PAGE_LEN: u32 = 1000;
 
 /// One page of a list.
 pub(crate) trait Page: Serialize {
-    /// The type of the items in this page. Each item is one row of the printed list.
     type Row: Serialize;
     /// The cursor or revision at which the next page starts.
     type Next: Clone;
@@ -41,7 +40,7 @@ pub(crate) async fn show<P: Page>(
         let page_len = u32::try_from(left.min(u64::from(PAGE_LEN))).unwrap_or(PAGE_LEN);
         let mut page = request(context, page_len, next).await?;
         let (rows, after) = page.parts();
-        // A history page may have more rows than requested. Print them all: the next page starts after them, so omitted rows would be missed.
+        // A history page may exceed the limit. Print all of it, because the next page starts after it.
         left = left.saturating_sub(rows.len() as u64);
         next = after.clone();
         match context.output.format {

@@ -1,5 +1,4 @@
-//! Messages for people on stderr. If a command draws a progress bar, the bar is removed while a message is written: a line
-//! written over a bar would leave a stale copy of it.
+//! Messages on stderr. A progress bar is hidden while a message is printed, so that it leaves no stale copy.
 
 use std::io::Write as _;
 use std::sync::{Mutex, PoisonError};
@@ -33,14 +32,14 @@ pub(crate) fn error(text: &str, hint: Option<&str>) {
     }
 }
 
-/// Writes a message. If stderr is closed, the program continues.
+/// Ignores write errors: a closed stderr must not stop the command.
 fn write(label: Option<(&str, &str)>, text: &str) {
     let text = plain_lines(text);
     let write = || {
         let mut stderr = anstream::stderr().lock();
-        // The stream removes the colours if stderr is not a terminal or `NO_COLOR` is set.
+        // The stream removes the colors if stderr is not a terminal or `NO_COLOR` is set.
         let _ = match label {
-            Some((label, colour)) => writeln!(stderr, "{colour}{label}\x1b[0m: {text}"),
+            Some((label, color)) => writeln!(stderr, "{color}{label}\x1b[0m: {text}"),
             None => writeln!(stderr, "{text}"),
         };
     };

@@ -1,183 +1,134 @@
-//! Tables for people. On a narrow terminal a row continues on indented lines. A word is broken only if it is longer than a line.
+//! Borderless tables. On a terminal, cells wrap at spaces. If that is not enough to fit, each row is printed as a block of `HEADER  value` lines, like the expanded mode of `psql`.
 
+use comfy_table::{ColumnConstraint, ContentArrangement, Table, Width, presets};
 use quorate_api::text::plain;
-use unicode_width::{UnicodeWidthChar, UnicodeWidthStr};
+use unicode_width::UnicodeWidthStr;
 
-/// The number of spaces between two columns.
-const GAP: usize = 2;
+/// The number of spaces between columns.
+const GAP: u16 = 2;
 
-/// The widths of the columns on the first page of a table.
+/// Carries the column widths from the first page of a table to the later ones.
 #[derive(Default, Debug)]
 pub(crate) struct Columns {
-    widths: Vec<usize>,
+    first_page: Option<Vec<u16>>,
 }
 
-/// The lines of one page of a table. The first page starts with the header. `line_width` is the maximum width of a line; `None`: no limit.
-pub(crate) fn lines(
+/// Renders one page of a table; only the first has the header. `max_width` is the width of the terminal, if there is one.
+pub(super) fn lines(
     columns: &mut Columns,
     head: &[&str],
     rows: Vec<Vec<String>>,
-    line_width: Option<usize>,
+    max_width: Option<u16>,
 ) -> Vec<String> {
-    let mut rows = rows.into_iter().map(|row| row.iter().map(|cell| plain(cell).into_owned()).collect());
-    let rows: Vec<Vec<String>> = if columns.widths.is_empty() {
-        let head = head.iter().map(|&name| name.to_owned()).collect();
-        std::iter::once(head).chain(rows.by_ref()).collect()
-    } else {
-        rows.collect()
+    let escape = |row: Vec<String>| row.iter().map(|cell| plain(cell).into_owned()).collect();
+    let header = columns.first_page.is_none().then(|| head.iter().map(|&name| name.to_owned()).collect());
+    let header_len = usize::from(header.is_some());
+    let rows: Vec<Vec<String>> = header.into_iter().chain(rows).map(escape).collect();
+    let first_page = columns.first_page.get_or_insert_with(|| widest(&rows, head.len(), str::width));
+    let fits = |widths: &[u16]| {
+        let total: usize = widths.iter().map(|&width| usize::from(width) + usize::from(GAP)).sum();
+        max_width.is_none_or(|max| total <= usize::from(max) + usize::from(GAP))
     };
-    let mut widths = columns.widths.clone();
-    widths.resize(head.len(), 0);
-    for row in &rows {
-        for (width, cell) in widths.iter_mut().zip(row) {
-            *width = cell.width().max(*width);
-        }
+    let words = widest(&rows, head.len(), |cell| cell.split(' ').map(str::width).max().unwrap_or(0));
+    let aligned: Vec<u16> = first_page.iter().zip(&words).map(|(first, word)| *first.max(word)).collect();
+    if fits(&aligned) {
+        return render(&rows, &aligned, max_width);
     }
-    if columns.widths.is_empty() {
-        columns.widths.clone_from(&widths);
+    if fits(&words) {
+        return render(&rows, &words, max_width);
     }
-    let places = places(&widths, line_width);
-    rows.iter().flat_map(|row| row_lines(row, &places, line_width)).collect()
+    // A table with two columns would gain nothing from blocks, so break the long words instead.
+    if head.len() <= 2 {
+        return render(&rows, &words[..1], max_width);
+    }
+    let name_width = head.iter().map(|name| saturate(name.width())).max().unwrap_or(0);
+    let block = |row: &Vec<String>| {
+        let fields = head.iter().zip(row).filter(|(_, cell)| !cell.is_empty());
+        let fields: Vec<_> = fields.map(|(&name, cell)| vec![name.to_owned(), cell.clone()]).collect();
+        render(&fields, &[name_width], max_width).into_iter().chain([String::new()])
+    };
+    rows[header_len..].iter().flat_map(block).collect()
 }
 
-/// The start position of a cell in a table row that may wrap onto several lines. `line` is 0 for the row's first line. `indent` counts characters
-/// from the left edge.
-#[derive(Copy, Clone, Debug)]
-struct Place {
-    line: usize,
-    indent: usize,
-}
-
-/// Computes where each column starts, so that a table row wider than `line_width` wraps onto more lines. These extra lines start under the second
-/// column. If the first column is wide, they get only a small indent.
-fn places(widths: &[usize], line_width: Option<usize>) -> Vec<Place> {
-    let room = line_width.unwrap_or(usize::MAX);
-    let first = widths.first().map_or(0, |width| width + GAP);
-    let next_line = if first <= room / 4 { first } else { 2 * GAP };
-    let mut place = Place { line: 0, indent: 0 };
-    let mut places = Vec::new();
-    for (column, width) in widths.iter().enumerate() {
-        if column > 0 && place.indent.saturating_add(*width) > room {
-            place = Place { line: place.line + 1, indent: next_line };
-        }
-        places.push(place);
-        place.indent += width + GAP;
+fn render(rows: &[Vec<String>], min_widths: &[u16], max_width: Option<u16>) -> Vec<String> {
+    let mut table = Table::new();
+    table.load_style(presets::NOTHING).add_rows(rows);
+    if let Some(max_width) = max_width {
+        // The gap after the last column is trimmed below.
+        table.set_content_arrangement(ContentArrangement::Dynamic).set_width(max_width.saturating_add(GAP));
     }
-    places
-}
-
-/// The lines of one row. A cell that is longer than a line wraps within its column.
-fn row_lines(row: &[String], places: &[Place], line_width: Option<usize>) -> Vec<String> {
-    let mut lines = Vec::new();
-    let lines_len = places.last().map_or(0, |place| place.line + 1);
-    for line in 0..lines_len {
-        let cells = row.iter().zip(places).filter(|(_, place)| place.line == line);
-        let cells = cells.map(|(cell, place)| {
-            let room = line_width.map_or(usize::MAX, |width| width.saturating_sub(place.indent).max(1));
-            (place.indent, wrapped(cell, room))
-        });
-        let cells = cells.collect::<Vec<_>>();
-        let height = cells.iter().map(|(_, parts)| parts.len()).max().unwrap_or(0);
-        for below in 0..height {
-            let mut text = String::new();
-            for (indent, parts) in &cells {
-                let Some(part) = parts.get(below).filter(|part| !part.is_empty()) else { continue };
-                let blanks = indent.saturating_sub(text.width());
-                text.extend(std::iter::repeat_n(' ', blanks));
-                text.push_str(part);
-            }
-            let text = text.trim_end();
-            // If a table row is printed on several lines, omit its empty continuation lines. Always print its first line.
-            if line == 0 || !text.is_empty() {
-                lines.push(text.to_owned());
-            }
+    for column in table.column_iter_mut() {
+        column.set_padding((0, GAP));
+        if let Some(width) = min_widths.get(column.index) {
+            column.set_constraint(ColumnConstraint::LowerBoundary(Width::Fixed(width.saturating_add(GAP))));
         }
     }
-    lines
+    table.lines().map(|line| line.trim_end().to_owned()).collect()
 }
 
-/// Breaks a text into lines of at most `room` characters, at blanks if possible.
-fn wrapped(text: &str, room: usize) -> Vec<String> {
-    if text.width() <= room {
-        return vec![text.to_owned()];
-    }
-    let mut lines = vec![String::new()];
-    for word in text.split(' ') {
-        let line = lines.last_mut().expect("there is always a last line");
-        if line.is_empty() {
-            line.push_str(word);
-        } else if line.width() + 1 + word.width() <= room {
-            line.push(' ');
-            line.push_str(word);
-        } else {
-            lines.push(word.to_owned());
-        }
-        while let Some(rest) = lines.last_mut().and_then(|line| cut(line, room)) {
-            lines.push(rest);
-        }
-    }
-    lines
+/// The maximum of `measure` in each of the first `len` columns.
+fn widest(rows: &[Vec<String>], len: usize, measure: impl Fn(&str) -> usize) -> Vec<u16> {
+    let column =
+        |index| rows.iter().filter_map(|row| row.get(index)).map(|cell: &String| measure(cell)).max();
+    (0..len).map(|index| saturate(column(index).unwrap_or(0))).collect()
 }
 
-/// Shortens `line` to the width `room`, but keeps at least one character. Returns the removed rest, if there is one.
-fn cut(line: &mut String, room: usize) -> Option<String> {
-    let mut width = 0;
-    let ends = line.char_indices().skip(1).find(|(at, _)| {
-        let before = line[..*at].chars().next_back();
-        width += before.and_then(UnicodeWidthChar::width).unwrap_or(0);
-        let next = line[*at..].chars().next().and_then(UnicodeWidthChar::width).unwrap_or(0);
-        width + next > room
-    });
-    let (at, _) = ends?;
-    Some(line.split_off(at))
+fn saturate(width: usize) -> u16 {
+    u16::try_from(width).unwrap_or(u16::MAX)
 }
 
 #[cfg(test)]
 mod tests {
-    use unicode_width::UnicodeWidthStr;
+    use insta::assert_snapshot;
 
-    use super::{Columns, lines};
+    use super::*;
 
-    fn check(head: &[&str], rows: &[&[&str]], width: Option<usize>, expected: &str) {
+    fn table(head: &[&str], rows: &[&[&str]], width: Option<u16>) -> String {
         let rows = rows.iter().map(|row| row.iter().map(|&cell| cell.to_owned()).collect()).collect();
-        let told = lines(&mut Columns::default(), head, rows, width);
-        assert!(told.iter().all(|line| line.width() <= width.unwrap_or(usize::MAX)), "{told:#?}");
-        assert_eq!(told.join("\n"), expected.trim_matches('\n'));
+        let lines = lines(&mut Columns::default(), head, rows, width);
+        assert!(
+            lines.iter().all(|line| width.is_none_or(|width| line.width() <= width.into())),
+            "{lines:#?}"
+        );
+        lines.join("\n")
     }
 
     /// Regression test: tables wider than the terminal were broken in the middle of a word (Q21).
     #[test]
-    fn a_row_that_is_too_long_goes_on_below_and_keeps_its_words() {
+    fn tables_fit_the_terminal_without_breaking_words() {
         let head = ["NODE", "ROLE", "TERM", "ADDRESS"];
-        let rows: &[&[&str]] = &[&["n1", "leader", "1", "127.0.0.1:7480"], &["n2", "", "", ""]];
-        check(&head, rows, None, "NODE  ROLE    TERM  ADDRESS\nn1    leader  1     127.0.0.1:7480\nn2");
-        check(
-            &head,
-            rows,
-            Some(24),
-            "NODE  ROLE    TERM\n      ADDRESS\nn1    leader  1\n      127.0.0.1:7480\nn2",
-        );
-        let data: &[&[&str]] =
-            &[&["1", "a text that has some more words"], &["2", "{\"no\":\"blanks-in-here\"}"]];
-        check(
-            &["NO", "TEXT"],
-            data,
-            Some(20),
-            "NO\n    TEXT\n1\n    a text that has\n    some more words\n2\n    {\"no\":\"blanks-in\n    -here\"}",
-        );
+        let rows: &[&[&str]] =
+            &[&["n1", "follower (disk full) (catching up)", "1", "127.0.0.1:7480"], &["n2", "", "", ""]];
+        for width in 24..80 {
+            let text = table(&head, rows, Some(width));
+            assert!(
+                ["follower", "(catching", "127.0.0.1:7480"].iter().all(|word| text.contains(word)),
+                "{text}"
+            );
+        }
+        let [wide, wrapped, blocks] = [None, Some(48), Some(24)].map(|width| table(&head, rows, width));
+        assert_snapshot!("widths", format!("{wide}\n\n{wrapped}\n\n{blocks}"));
     }
 
     #[test]
-    fn wide_characters_and_hidden_ones_keep_the_columns_straight() {
+    fn a_word_is_broken_only_if_it_cannot_fit() {
+        let rows: &[&[&str]] =
+            &[&["1", "a text that has some more words"], &["2", r#"{"no":"spaces-in-here"}"#]];
+        assert_snapshot!("long_word", table(&["NO", "TEXT"], rows, Some(20)));
+    }
+
+    #[test]
+    fn wide_and_control_characters_keep_the_columns_aligned() {
         let rows: &[&[&str]] = &[&["日本", "x"], &["a\u{1b}[2J", "y"]];
-        check(&["ID", "B"], rows, None, "ID          B\n日本        x\na\\u{1b}[2J  y");
+        assert_eq!(table(&["ID", "B"], rows, None), "ID          B\n日本        x\na\\u{1b}[2J  y");
     }
 
     #[test]
-    fn later_pages_keep_the_widths_of_the_first_and_have_no_head() {
+    fn later_pages_keep_the_widths_and_omit_the_header() {
         let mut columns = Columns::default();
         let page = |cell: &str| vec![vec![cell.to_owned(), "x".to_owned()]];
         assert_eq!(lines(&mut columns, &["A", "B"], page("long"), None), ["A     B", "long  x"]);
         assert_eq!(lines(&mut columns, &["A", "B"], page("s"), None), ["s     x"]);
+        assert!(lines(&mut columns, &["A", "B"], Vec::new(), None).is_empty());
     }
 }

@@ -7,13 +7,13 @@ use std::path::Path;
 
 use crate::deploy::status;
 use crate::support::dev::Dev;
-use crate::support::run::{Run, program, quorate};
+use crate::support::run::{Run, binary, quorate};
 use crate::support::server::Server;
 
 /// Runs the program with a token against one node. The directory `ca` has only the certificate of the authority.
 fn with_token(token: &str, endpoint: &str, ca: &str, arguments: &[&str]) -> Run {
     let arguments = [&["--endpoint", endpoint, "--certs", ca], arguments].concat();
-    Run::of(&program(&arguments).env("QUORATE_TOKEN", token).output().expect("the program runs"))
+    Run::of(&binary(&arguments).env("QUORATE_TOKEN", token).output().expect("the binary runs"))
 }
 
 /// A directory with only the certificate of the authority.
@@ -25,7 +25,7 @@ fn ca_alone(certs: &Path) -> String {
 }
 
 #[test]
-fn a_revoked_token_is_refused_by_the_other_nodes_at_once() {
+fn revocation_takes_effect_on_all_nodes_immediately() {
     let dir = tempfile::tempdir().expect("a directory");
     let dev = Dev::start_with(3, dir.path(), &["--tls"]);
     let certs = dir.path().join("certs");
@@ -47,7 +47,7 @@ fn a_revoked_token_is_refused_by_the_other_nodes_at_once() {
     token(&["create", "dev", "--role", "operator", "--role", "support", "--certificate"])
         .check(0, &["out:operator"]);
     let made = token(&["create", "ci", "--role", "proposer:life"]);
-    let secret = made.check(0, &["err:only now"]).stdout.trim().to_owned();
+    let secret = made.check(0, &["err:cannot be shown again"]).stdout.trim().to_owned();
     token(&["create", "ci", "--role", "proposer"])
         .check(3, &["err:another principal", "err:token revoke ci"]);
     token(&["list"]).check(0, &["out:proposer:life", "out:certificate"]);
@@ -64,7 +64,7 @@ fn a_revoked_token_is_refused_by_the_other_nodes_at_once() {
 
 /// Regression test: a node that could not read the roles of a certificate served requests for data as if the client had no roles.
 #[test]
-fn a_node_without_a_leader_shows_a_certificate_its_status_but_no_data() {
+fn a_leaderless_node_serves_status_but_no_data() {
     let dir = tempfile::tempdir().expect("a directory");
     let at = |name: &str| dir.path().join(name).to_string_lossy().into_owned();
     for arguments in [&["init"][..], &["node", "1"], &["client", "ann"]] {
@@ -101,7 +101,7 @@ fn files(dir: &Path, found: &mut Vec<(String, Vec<u8>)>) {
 }
 
 #[test]
-fn a_token_is_in_no_file_and_in_no_output_but_the_first() {
+fn tokens_never_leak_into_files_or_output() {
     let dir = tempfile::tempdir().expect("a directory");
     let at = |name: &str| dir.path().join(name).to_string_lossy().into_owned();
     let certs = at("certs");
@@ -132,10 +132,10 @@ fn a_token_is_in_no_file_and_in_no_output_but_the_first() {
     runs[0].check(1, &["err:needs the role reader", "err:ann has no role"]);
     runs[4].check(0, &["out:\"actor\": \"ci\""]);
     runs[5].check(1, &["err:needs the role operator", "err:ci has proposer"]);
-    let open = program(&["--endpoint", "http://192.0.2.1", "get", "lifecycle/a"])
+    let open = binary(&["--endpoint", "http://192.0.2.1", "get", "lifecycle/a"])
         .env("QUORATE_TOKEN", &secret)
         .output()
-        .expect("the program runs");
+        .expect("the binary runs");
     runs.push(Run::of(&open));
     runs[7].check(2, &["err:refusing to send the token unencrypted", "err:https"]);
     runs.push(ci(&["token", "revoke", "ci"]));

@@ -8,7 +8,7 @@ use std::time::{Duration, Instant};
 use quorate_api::instance::CreateInstance;
 use quorate_client::{Client, ClientConfig, Endpoint, WriteOptions};
 
-use crate::support::dev::{BOUND, Dev};
+use crate::support::dev::{DEADLINE, Dev};
 use crate::support::run::{quorate, write};
 use crate::support::server::Server;
 
@@ -36,7 +36,7 @@ async fn load(
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_backup_from_any_node_under_load_holds_all_that_was_acknowledged_before_it() {
+async fn a_backup_under_load_contains_all_acknowledged_writes() {
     let dir = tempfile::tempdir().expect("a directory");
     let at = |name: &str| dir.path().join(name).to_string_lossy().into_owned();
     let dev = Dev::start(3, &dir.path().join("data"));
@@ -52,7 +52,7 @@ async fn a_backup_from_any_node_under_load_holds_all_that_was_acknowledged_befor
     for (node, endpoint) in dev.endpoints.split(',').enumerate() {
         let (begin, target) = (Instant::now(), known().len() + WRITES);
         while known().len() < target {
-            assert!(begin.elapsed() < BOUND, "the writers do not go on");
+            assert!(begin.elapsed() < DEADLINE, "the writers do not go on");
             tokio::time::sleep(Duration::from_millis(5)).await;
         }
         let (before, file) = (known(), at(&format!("{node}.backup")));
@@ -67,7 +67,7 @@ async fn a_backup_from_any_node_under_load_holds_all_that_was_acknowledged_befor
 
     for (node, (before, file)) in backups.iter().enumerate() {
         let new = at(&format!("new-{node}"));
-        quorate(&["backup", "restore", file, "--data-dir", &new]).check(0, &["out:of n1 alone"]);
+        quorate(&["backup", "restore", file, "--data-dir", &new]).check(0, &["out:n1 as its only member"]);
         let first = Server::start(&["--config", &format!("{new}/recovered.toml")]);
         let rows = first.run(&["list", "lifecycle", "-o", "jsonl"]);
         let id = |row: &str| {
@@ -86,13 +86,13 @@ async fn a_backup_from_any_node_under_load_holds_all_that_was_acknowledged_befor
 }
 
 #[test]
-fn a_file_is_never_overwritten_by_mistake_and_a_damaged_one_is_named() {
+fn backups_are_not_overwritten_and_corruption_is_detected() {
     let dir = tempfile::tempdir().expect("a directory");
     let at = |name: &str| dir.path().join(name).to_string_lossy().into_owned();
     let dev = Dev::start(1, &dir.path().join("data"));
     let file = write(dir.path(), "a.backup", "mine");
     let create = ["backup", "create", "--file", &file];
-    dev.run(&create).check(1, &["err:a.backup exists already", "err:--overwrite"]);
+    dev.run(&create).check(1, &["err:a.backup already exists", "err:--overwrite"]);
     assert_eq!(std::fs::read(&file).expect("a file"), b"mine");
     // A `.part` file that an interrupted backup left behind does not affect the next backup.
     write(dir.path(), "a.backup.part", "x".repeat(100_000));
@@ -105,15 +105,15 @@ fn a_file_is_never_overwritten_by_mistake_and_a_damaged_one_is_named() {
     let whole = std::fs::read(&file).expect("a file");
     let mut flipped = whole.clone();
     flipped[whole.len() / 2] ^= 1;
-    for (bytes, said) in [
+    for (bytes, expected) in [
         (&flipped[..], "err:b.backup is damaged at byte"),
         (&whole[..whole.len() - 1], "err:copy it again"),
         (&whole[..0], "err:the file is empty"),
         (b"id,event\n", "err:this is not a backup"),
     ] {
         let file = write(dir.path(), "b.backup", bytes);
-        quorate(&["backup", "verify", &file]).check(1, &[said]);
-        quorate(&["backup", "restore", &file, "--data-dir", &at("new")]).check(1, &[said]);
+        quorate(&["backup", "verify", &file]).check(1, &[expected]);
+        quorate(&["backup", "restore", &file, "--data-dir", &at("new")]).check(1, &[expected]);
         assert!(!dir.path().join("new").exists() && !dir.path().join("new.unfinished").exists());
     }
     dev.end("-KILL");

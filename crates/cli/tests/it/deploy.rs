@@ -8,7 +8,7 @@ use std::sync::Arc;
 use quorate_client::ClientTls;
 use yaml_rust2::{Yaml, YamlLoader};
 
-use crate::support::run::{program, quorate, write};
+use crate::support::run::{binary, quorate, write};
 use crate::support::server::Server;
 
 fn file(name: &str) -> String {
@@ -29,8 +29,8 @@ fn settings(arguments: &[String], certs: &str) -> impl Fn(&str) -> String + use<
     let (server, flags) = arguments.split_first().expect("there is a command");
     assert_eq!(server, "server");
     let dump = ["config", "dump", "-o", "json"].map(str::to_owned);
-    let output = program(&[&dump[..], flags].concat()).env("QUORATE_CERTS", certs).output();
-    let run = crate::support::run::Run::of(&output.expect("the program runs"));
+    let output = binary(&[&dump[..], flags].concat()).env("QUORATE_CERTS", certs).output();
+    let run = crate::support::run::Run::of(&output.expect("the binary runs"));
     let all = run.check(0, &[]).json();
     move |key| {
         let found = all.as_array().and_then(|all| all.iter().find(|setting| setting["key"] == key));
@@ -119,19 +119,19 @@ fn a_node_with_certificates_answers_the_probes_and_the_health_check_of_the_image
     let dir = tempfile::tempdir().expect("a directory");
     let own = format!("{}/node-1", certificates(dir.path()));
     let server = Server::start(&["--data-dir", &dir.path().join("data").to_string_lossy(), "--certs", &own]);
-    let stranger = dir.path().join("stranger");
-    std::fs::create_dir(&stranger).expect("a directory");
-    std::fs::copy(format!("{own}/ca.crt"), stranger.join("ca.crt")).expect("it can be copied");
-    let status = |path: &str| status(server.address(), &stranger, path);
+    let outsider = dir.path().join("stranger");
+    std::fs::create_dir(&outsider).expect("a directory");
+    std::fs::copy(format!("{own}/ca.crt"), outsider.join("ca.crt")).expect("it can be copied");
+    let status = |path: &str| status(server.address(), &outsider, path);
     assert_eq!(status("/metrics"), "401");
     let objects = objects();
     let pod = &spec(&objects, "StatefulSet", "quorate")["template"]["spec"];
     for probe in ["startupProbe", "livenessProbe", "readinessProbe"] {
         let request = &named(&pod["containers"], "quorate")[probe]["httpGet"];
         assert_eq!([text(&request["scheme"]), text(&request["port"])], ["HTTPS", "api"], "{probe}");
-        let answer = status(text(&request["path"]));
+        let response = status(text(&request["path"]));
         // The node may have no leader yet.
-        assert!(answer == "200" || probe == "readinessProbe" && answer == "503", "{probe}: {answer}");
+        assert!(response == "200" || probe == "readinessProbe" && response == "503", "{probe}: {response}");
     }
 
     let image = file("Dockerfile");
@@ -155,7 +155,7 @@ pub(crate) fn status(address: &str, certs: &Path, path: &str) -> String {
     let mut connection = TcpStream::connect(address).expect("the node listens");
     let mut stream = rustls::Stream::new(&mut tls, &mut connection);
     write!(stream, "GET {path} HTTP/1.1\r\nhost: {address}\r\n\r\n").expect("it reads");
-    let mut answer = [0; 12];
-    stream.read_exact(&mut answer).expect("it answers");
-    String::from_utf8_lossy(&answer).split(' ').nth(1).expect("a status").to_owned()
+    let mut response = [0; 12];
+    stream.read_exact(&mut response).expect("it answers");
+    String::from_utf8_lossy(&response).split(' ').nth(1).expect("a status").to_owned()
 }

@@ -7,8 +7,8 @@ use std::time::Instant;
 
 use serde_json::Value;
 
-use crate::support::dev::{BOUND, Dev};
-use crate::support::run::{program, quorate};
+use crate::support::dev::{DEADLINE, Dev};
+use crate::support::run::{binary, quorate};
 
 /// Starts a `dev` cluster of three nodes. Returns it with the address of its web console.
 fn start(dir: &std::path::Path) -> (Dev, String) {
@@ -18,21 +18,21 @@ fn start(dir: &std::path::Path) -> (Dev, String) {
 }
 
 /// Sends a request and returns the status and the body.
-fn ask(address: &str, method: &str, path: &str, headers: &str) -> (u16, String) {
+fn request(address: &str, method: &str, path: &str, headers: &str) -> (u16, String) {
     let mut stream = TcpStream::connect(address).expect("the page listens");
     let request =
         format!("{method} {path} HTTP/1.1\r\nConnection: close\r\nContent-Length: 0\r\n{headers}\r\n");
     stream.write_all(request.as_bytes()).expect("it reads");
-    let mut answer = String::new();
-    stream.read_to_string(&mut answer).expect("it answers with text");
-    let status = answer.split(' ').nth(1).and_then(|status| status.parse().ok());
-    (status.expect("a status"), answer.split_once("\r\n\r\n").expect("a head").1.to_owned())
+    let mut response = String::new();
+    stream.read_to_string(&mut response).expect("it answers with text");
+    let status = response.split(' ').nth(1).and_then(|status| status.parse().ok());
+    (status.expect("a status"), response.split_once("\r\n\r\n").expect("a head").1.to_owned())
 }
 
 const JSON: &str = "Content-Type: application/json\r\n";
 
 fn nodes(address: &str, host: &str) -> Vec<Value> {
-    serde_json::from_str(&ask(address, "GET", "/dev/nodes", host).1).expect("a list")
+    serde_json::from_str(&request(address, "GET", "/dev/nodes", host).1).expect("a list")
 }
 
 fn states(address: &str, host: &str) -> Vec<String> {
@@ -40,22 +40,22 @@ fn states(address: &str, host: &str) -> Vec<String> {
 }
 
 #[test]
-fn the_page_kills_and_starts_nodes_and_passes_requests_to_one_that_runs() {
+fn the_console_controls_nodes_and_proxies_requests() {
     let dir = tempfile::tempdir().expect("a directory");
     let (dev, page) = start(dir.path());
     dev.run(&["create", "lifecycle/a"]).check(0, &[]);
     let host = format!("Host: {page}\r\n");
-    let order = |path: &str| ask(&page, "POST", path, &format!("{host}{JSON}"));
+    let order = |path: &str| request(&page, "POST", path, &format!("{host}{JSON}"));
     assert_eq!(order("/dev/nodes/1/kill").0, 200);
     assert_eq!(states(&page, &host), ["ended", "running", "running"]);
     assert_eq!(order("/dev/nodes/1/pause").0, 409, "it does not run");
     assert_eq!(order("/dev/nodes/9/kill").0, 404);
-    assert!(ask(&page, "GET", "/v1/machines/lifecycle/instances/a", &host).1.contains("Init"));
+    assert!(request(&page, "GET", "/v1/machines/lifecycle/instances/a", &host).1.contains("Init"));
     assert_eq!(order("/dev/nodes/2/kill").0, 200);
     assert_eq!(order("/dev/nodes/3/kill").0, 200);
-    let (status, body) = ask(&page, "GET", "/v1/machines", &host);
-    assert!(status == 503 && body.contains("no node runs"), "{status} {body}");
-    let (status, body) = ask(&page, "GET", "/ui/?dev", &host);
+    let (status, body) = request(&page, "GET", "/v1/machines", &host);
+    assert!(status == 503 && body.contains("no node is running"), "{status} {body}");
+    let (status, body) = request(&page, "GET", "/ui/?dev", &host);
     assert!(status == 200 && body.contains("console.js"), "the page opens without a node: {status} {body}");
     for node in 1..=3 {
         assert_eq!(order(&format!("/dev/nodes/{node}/start")).0, 200);
@@ -74,7 +74,7 @@ fn the_ports_of_a_killed_node_stay_reserved() {
     let peer = status["members"][0]["peer"].as_str().expect("an address");
     let page = dev.console.strip_prefix("http://").expect("an address");
     let headers = format!("Host: {page}\r\n{JSON}");
-    assert_eq!(ask(page, "POST", "/dev/nodes/1/kill", &headers).0, 200);
+    assert_eq!(request(page, "POST", "/dev/nodes/1/kill", &headers).0, 200);
     let socket = tokio::net::TcpSocket::new_v4().expect("a socket");
     let taken = socket.bind(peer.parse().expect("an address")).expect_err("the port is reserved");
     assert_eq!(taken.kind(), std::io::ErrorKind::AddrInUse);
@@ -83,7 +83,7 @@ fn the_ports_of_a_killed_node_stay_reserved() {
 
 /// Regression test: a web page of another origin could kill nodes. The content type `text/plain; application/json` needs no CORS preflight.
 #[test]
-fn other_pages_cannot_kill_nodes() {
+fn other_origins_cannot_kill_nodes() {
     let dir = tempfile::tempdir().expect("a directory");
     let (_dev, page) = start(dir.path());
     let host = format!("Host: {page}\r\n");
@@ -94,14 +94,17 @@ fn other_pages_cannot_kill_nodes() {
         (format!("Host: evil.example:80\r\n{JSON}"), 421),
         (JSON.to_owned(), 421),
     ] {
-        assert_eq!(ask(&page, "POST", "/dev/nodes/1/kill", &headers).0, status, "{headers}");
+        assert_eq!(request(&page, "POST", "/dev/nodes/1/kill", &headers).0, status, "{headers}");
     }
     // The request line can name a host too. Such a host is checked like the header.
-    assert_eq!(ask(&page, "POST", "http://evil.example/dev/nodes/1/kill", &format!("{host}{JSON}")).0, 421);
+    assert_eq!(
+        request(&page, "POST", "http://evil.example/dev/nodes/1/kill", &format!("{host}{JSON}")).0,
+        421
+    );
     // A wrong method or path must not kill a node. Any web page can send a GET, for example as the address of an image.
     for (method, path) in [("GET", "1/kill"), ("POST", "1/stop"), ("POST", "9/kill"), ("POST", "1/kill/now")]
     {
-        let (status, body) = ask(&page, method, &format!("/dev/nodes/{path}"), &format!("{host}{JSON}"));
+        let (status, body) = request(&page, method, &format!("/dev/nodes/{path}"), &format!("{host}{JSON}"));
         assert!(status == 404 && body.contains("/dev/nodes"), "{method} {path}: {status} {body}");
     }
     assert_eq!(states(&page, &host), ["running"; 3]);
@@ -116,7 +119,7 @@ fn a_second_cluster_in_the_same_directory_changes_nothing() {
     let before = settings();
     let directory = dir.path().to_string_lossy().into_owned();
     let second = quorate(&["dev", "--api-port", "0", "--data-dir", &directory]);
-    second.check(1, &["err:another `quorate dev` uses the directory", "err:--data-dir"]);
+    second.check(1, &["err:another `quorate dev` is using", "err:--data-dir"]);
     assert_eq!(settings(), before);
 }
 
@@ -128,12 +131,11 @@ fn a_killed_cluster_starts_again_at_once() {
     dev.run(&["create", "lifecycle/a"]).check(0, &[]);
     let host = format!("Host: {page}\r\n{JSON}");
     // A paused node must exit too, although it reacts to no signal except SIGKILL and SIGCONT.
-    assert_eq!(ask(&page, "POST", "/dev/nodes/2/pause", &host).0, 200);
+    assert_eq!(request(&page, "POST", "/dev/nodes/2/pause", &host).0, 200);
     dev.end("-KILL");
     let (dev, _) = start(dir.path());
     dev.run(&["get", "lifecycle/a"]).check(0, &["out:Init"]);
-    let mut orphan =
-        program(&["server", "--attached", "--data-dir", &dir.path().join("x").to_string_lossy()]);
+    let mut orphan = binary(&["server", "--attached", "--data-dir", &dir.path().join("x").to_string_lossy()]);
     let orphan = orphan.args(["--listen-api", "127.0.0.1:0", "--listen-peer", "127.0.0.1:0"]);
     let status = orphan.stdin(Stdio::null()).stderr(Stdio::null()).status().expect("it runs");
     assert_eq!(status.code(), Some(1), "a node without its program ends at once");
@@ -141,7 +143,7 @@ fn a_killed_cluster_starts_again_at_once() {
 
 /// If a node is killed from outside, the web console must show it as ended and be able to restart it.
 #[test]
-fn the_page_notices_a_process_that_was_killed_elsewhere() {
+fn the_console_notices_an_external_kill() {
     let dir = tempfile::tempdir().expect("a directory");
     let (_dev, page) = start(dir.path());
     let host = format!("Host: {page}\r\n");
@@ -149,14 +151,14 @@ fn the_page_notices_a_process_that_was_killed_elsewhere() {
     assert!(Command::new("kill").args(["-9", &process]).status().expect("kill runs").success());
     let begin = Instant::now();
     while states(&page, &host)[1] != "ended" {
-        assert!(begin.elapsed() < BOUND, "it still says that the process runs");
+        assert!(begin.elapsed() < DEADLINE, "it still says that the process runs");
     }
-    assert_eq!(ask(&page, "POST", "/dev/nodes/2/start", &format!("{host}{JSON}")).0, 200);
+    assert_eq!(request(&page, "POST", "/dev/nodes/2/start", &format!("{host}{JSON}")).0, 200);
 }
 
 /// Pausing a node must end the watch streams that it serves through the console, and must not block the shutdown of the cluster.
 #[test]
-fn a_paused_node_holds_neither_its_readers_nor_the_end_of_the_cluster() {
+fn a_paused_node_blocks_neither_watches_nor_shutdown() {
     let dir = tempfile::tempdir().expect("a directory");
     let (dev, page) = start(dir.path());
     let host = format!("Host: {page}\r\n");
@@ -165,8 +167,8 @@ fn a_paused_node_holds_neither_its_readers_nor_the_end_of_the_cluster() {
     let mut first = [0; 12];
     reader.read_exact(&mut first).expect("it answers");
     assert_eq!(&first, b"HTTP/1.1 200");
-    assert_eq!(ask(&page, "POST", "/dev/nodes/1/pause", &format!("{host}{JSON}")).0, 200);
-    reader.set_read_timeout(Some(BOUND)).expect("a timeout");
+    assert_eq!(request(&page, "POST", "/dev/nodes/1/pause", &format!("{host}{JSON}")).0, 200);
+    reader.set_read_timeout(Some(DEADLINE)).expect("a timeout");
     let ended = std::io::copy(&mut reader, &mut std::io::sink());
     let waited = |error: &std::io::Error| {
         matches!(error.kind(), std::io::ErrorKind::WouldBlock | std::io::ErrorKind::TimedOut)
@@ -177,11 +179,11 @@ fn a_paused_node_holds_neither_its_readers_nor_the_end_of_the_cluster() {
 
 /// Regression test: `quorate dev` with an invalid port failed, but created the data directory.
 #[test]
-fn a_wrong_port_leaves_no_directory() {
+fn an_invalid_port_leaves_no_directory() {
     let dir = tempfile::tempdir().expect("a directory");
     let directory = dir.path().join("data");
     let data = directory.to_string_lossy().into_owned();
     quorate(&["dev", "--nodes", "9", "--api-port", "65530", "--data-dir", &data])
-        .check(2, &["err:leaves no ports"]);
+        .check(2, &["err:is too high"]);
     assert!(!directory.exists());
 }

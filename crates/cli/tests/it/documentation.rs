@@ -10,7 +10,7 @@ use crate::support::server::Server;
 /// A command in the documentation, and the output that the documentation shows for it.
 struct Example {
     command: String,
-    said: String,
+    expected: String,
 }
 
 fn page(name: &str) -> String {
@@ -40,12 +40,12 @@ fn examples(name: &str, dir: &Path) -> Vec<Example> {
             }
             (Some((kind, _)), None) if kind == "console" => match line.strip_prefix("$ ") {
                 Some(command) => {
-                    found.push(Example { command: command.to_owned(), said: String::new() });
+                    found.push(Example { command: command.to_owned(), expected: String::new() });
                 }
                 None => {
                     let example = found.last_mut().expect("a console block begins with a command");
-                    example.said.push_str(line);
-                    example.said.push('\n');
+                    example.expected.push_str(line);
+                    example.expected.push('\n');
                 }
             },
             (Some((_, text)), None) => {
@@ -103,8 +103,8 @@ fn without_numbers_of_json(word: &str) -> String {
 
 /// Runs a shell script in `dir`, with the binary under test in its `PATH`.
 fn shell(script: &str, dir: &Path, endpoints: &str) -> Run {
-    let program = Path::new(env!("CARGO_BIN_EXE_quorate"));
-    let directory = program.parent().expect("the program lies in a directory").to_string_lossy();
+    let binary = Path::new(env!("CARGO_BIN_EXE_quorate"));
+    let directory = binary.parent().expect("the program lies in a directory").to_string_lossy();
     let output = Command::new("sh")
         .args(["-c", script])
         .env_clear()
@@ -121,19 +121,19 @@ fn shell(script: &str, dir: &Path, endpoints: &str) -> Run {
 /// command must fail if and only if the page shows an error for it. If a command ends with `; echo $?`, its exit code must match the code on the page
 /// instead.
 fn run(examples: Vec<Example>, dir: &Path, endpoints: &str) {
-    for Example { command, said } in examples {
+    for Example { command, expected } in examples {
         let bare = command.strip_suffix("; echo $?");
         let run = shell(bare.unwrap_or(&command), dir, endpoints);
         let code = if bare.is_some() { format!("{}\n", run.code) } else { String::new() };
         let now = format!("{}{}{code}", run.stdout, run.stderr);
-        assert_eq!(masked(&now), masked(&said), "$ {command}\nsays now:\n{now}");
-        let fails = said.lines().any(|line| line.starts_with("error: "));
+        assert_eq!(masked(&now), masked(&expected), "$ {command}\nsays now:\n{now}");
+        let fails = expected.lines().any(|line| line.starts_with("error: "));
         assert!(bare.is_some() || (run.code != 0) == fails, "$ {command} ends with {}", run.code);
     }
 }
 
 #[test]
-fn the_page_shows_what_the_program_says() {
+fn cli_docs_match_the_output() {
     let dir = tempfile::tempdir().expect("a directory");
     let dev = Dev::start(3, &dir.path().join("data"));
     let examples = examples("cli.md", dir.path());
@@ -145,7 +145,7 @@ fn the_page_shows_what_the_program_says() {
 
 /// The examples in docs/recipes.md must give the output that the document shows, without a cluster.
 #[test]
-fn every_recipe_does_what_the_page_shows() {
+fn recipes_match_the_output() {
     let dir = tempfile::tempdir().expect("a directory");
     let examples = examples("recipes.md", dir.path());
     assert_eq!(examples.len(), 4, "the page lost its examples");
@@ -154,7 +154,7 @@ fn every_recipe_does_what_the_page_shows() {
 
 /// Every command in docs/lost-quorum.md must work, because an operator first uses that document in an emergency. Known bug T22.
 #[test]
-fn the_page_of_a_lost_quorum_leads_to_a_cluster_that_serves() {
+fn the_lost_quorum_guide_works() {
     let dir = tempfile::tempdir().expect("a directory");
     let dev = Dev::start(5, dir.path());
     dev.run(&["create", "lifecycle/a"]).check(0, &["out:Init"]);

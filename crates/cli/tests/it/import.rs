@@ -33,12 +33,12 @@ fn with_incident(nodes: u64, dir: &Path) -> Dev {
 fn import(dev: &Dev, file: &str, machine: &str) -> Value {
     let run = dev.run(&["import", file, "--machine", machine, "-o", "json"]);
     // Regression test: a successful import wrongly printed a "no answer" message (Q18).
-    assert!(!run.stderr.contains("waiting") && !run.stderr.contains("no answer"), "{run:#?}");
+    assert!(!run.stderr.contains("waiting") && !run.stderr.contains("no response"), "{run:#?}");
     run.check(0, &[]).json()
 }
 
 /// Extracts some counts from an import report. These counts must stay the same when the import is repeated.
-fn figures(report: &Value) -> Value {
+fn counts(report: &Value) -> Value {
     let names = ["rows", "committed", "ignored", "rejected", "rejected_by_code"];
     names
         .iter()
@@ -59,7 +59,7 @@ fn states(dev: &Dev, machine: &str) -> Value {
 }
 
 #[test]
-fn the_sample_gives_its_figures_and_a_second_import_the_same_and_changes_nothing() {
+fn importing_the_sample_twice_is_idempotent() {
     let dir = tempfile::tempdir().expect("a directory");
     let dev = with_incident(3, dir.path());
     let file = write(dir.path(), "sample.csv", sample_text("incidents-sample.csv"));
@@ -84,23 +84,19 @@ fn the_sample_gives_its_figures_and_a_second_import_the_same_and_changes_nothing
     assert!(rows.clone().all(|row| row.is_some()) && rows.is_sorted(), "{rejected}");
 
     let second = import(&dev, &file, "incident");
-    assert_eq!(figures(&second), figures(&first));
+    assert_eq!(counts(&second), counts(&first));
     // Regression test: a repeated import counted instances as created, although the first import had created them (Q18).
     assert_eq!([&first["existed"], &second["created"]], [&json!(0), &json!(0)]);
     assert_eq!(second["existed"], first["created"], "{second:#}");
-    assert_eq!(
-        [&first["answered_before"], &second["answered_before"]],
-        [&json!(0), &first["rows"]],
-        "{second:#}"
-    );
+    assert_eq!([&first["replayed"], &second["replayed"]], [&json!(0), &first["rows"]], "{second:#}");
     assert_eq!(states(&dev, "incident"), expected["final_states"]);
     assert_eq!(std::fs::read_to_string(format!("{file}.rejected.csv")).ok(), Some(rejected));
     dev.run(&["import", &file, "--machine", "incident"])
-        .check(0, &["out:committed", "out:2,661", "out:no_transition", "out:decided by an earlier import"]);
+        .check(0, &["out:committed", "out:2,661", "out:no_transition", "out:reply replayed"]);
 }
 
 #[test]
-fn an_import_that_was_cut_off_continues_and_gives_the_same_figures() {
+fn an_interrupted_import_resumes() {
     let dir = tempfile::tempdir().expect("a directory");
     let data = dir.path().join("data");
     let dev = with_incident(3, &data);
@@ -109,7 +105,7 @@ fn an_import_that_was_cut_off_continues_and_gives_the_same_figures() {
         .command(&["import", &file, "--machine", "incident", "--timeout", "1ms"])
         .stderr(std::process::Stdio::piped())
         .spawn()
-        .expect("the program runs");
+        .expect("the binary runs");
     // Wait until the import has created some instances. Also stop waiting if the import exits: its timeout is only 1 ms, so a leader change can make it fail.
     while import_child.try_wait().expect("it can be asked").is_none() {
         let count = dev.run(&["count", "incident", "-o", "json"]).check(0, &[]).json();
@@ -134,7 +130,7 @@ fn an_import_that_was_cut_off_continues_and_gives_the_same_figures() {
 }
 
 #[test]
-fn every_form_of_the_same_rows_gives_the_same_figures() {
+fn all_input_formats_give_the_same_counts() {
     let dir = tempfile::tempdir().expect("a directory");
     let dev = Dev::start(1, &dir.path().join("data"));
     let forms = [
@@ -170,7 +166,7 @@ fn every_form_of_the_same_rows_gives_the_same_figures() {
         let report = import(&dev, &file, "lifecycle");
         let expected = json!({"rows": 4, "committed": 3, "ignored": 0, "rejected": 1,
             "rejected_by_code": {"no_transition": 1}});
-        assert_eq!(figures(&report), expected, "{name}");
+        assert_eq!(counts(&report), expected, "{name}");
         assert_eq!([&report["created"], &report["existed"]], [&json!(2), &json!(0)], "{name}");
         let history = dev.run(&["history", &format!("lifecycle/{name}/2"), "-o", "json"]);
         let records = history.json()["records"].clone();
@@ -185,40 +181,44 @@ fn a_broken_file_is_refused_with_the_line_before_anything_is_proposed() {
     let long = format!("id,event\n{}\n", "x".repeat(3_000_000));
     let table: &[(&str, &[u8], &str)] = &[
         ("empty.csv", b"", "is empty"),
-        (
-            "no-id.csv",
-            b"name,event\na,start\n",
-            "line 1: there is no column `id`; the columns are: name, event",
-        ),
-        ("no-event.csv", b"id,state\na,start\n", "line 1: there is no column `event` or `to`"),
-        ("twice.csv", b"id,event,id\na,start,b\n", "line 1: the column `id` appears twice"),
+        ("no-id.csv", b"name,event\na,start\n", "line 1: missing column `id`; found: name, event"),
+        ("no-event.csv", b"id,state\na,start\n", "line 1: missing column `event` or `to`"),
+        ("twice.csv", b"id,event,id\na,start,b\n", "line 1: duplicate column `id`"),
         (
             "short.csv",
             b"id,event,note\r\na,start,x\r\nb,start\r\n",
-            "line 3: the row has 2 columns, the header has 3",
+            "line 3: the row has 2 columns, but the header has 3",
         ),
-        ("blank.csv", b"\r\nid,event\r\n\r\n\r\na,start\r\n\r\nb,\r\n", "line 7: neither"),
-        ("lines.csv", b"id,event,note\na,start,\"x\ny\r\n\"\nb,,\"x\ny\"", "line 5: neither"),
-        ("long.csv", b"id,event\na,start\nb,start,x\n", "line 3: the row has 3 columns, the header has 2"),
-        ("latin1.csv", b"id,event,note\na,start,x\nb,start,gr\xfcn\n", "line 3: column `note` is not UTF-8"),
-        ("neither.csv", b"id,event,to\na,start,\nb,,\n", "line 3: neither `event` nor `to` is given"),
-        ("both.csv", b"id,event,to\na,start,Running\n", "line 2: both `event` and `to` are given"),
+        ("blank.csv", b"\r\nid,event\r\n\r\n\r\na,start\r\n\r\nb,\r\n", "line 7: either"),
+        ("lines.csv", b"id,event,note\na,start,\"x\ny\r\n\"\nb,,\"x\ny\"", "line 5: either"),
+        (
+            "long.csv",
+            b"id,event\na,start\nb,start,x\n",
+            "line 3: the row has 3 columns, but the header has 2",
+        ),
+        (
+            "latin1.csv",
+            b"id,event,note\na,start,x\nb,start,gr\xfcn\n",
+            "line 3: column `note` is not valid UTF-8",
+        ),
+        ("neither.csv", b"id,event,to\na,start,\nb,,\n", "line 3: either `event` or `to` is required"),
+        ("both.csv", b"id,event,to\na,start,Running\n", "line 2: `event` and `to` are mutually exclusive"),
         ("no-name.csv", b"id,event\n,start\n", "line 2: `id`: an id is empty"),
         ("space.csv", b"id,event\na,\"start now\"\n", "line 2: `event`: a name contains"),
-        ("endless.csv", long.as_bytes(), "line 2: one row is longer than"),
+        ("endless.csv", long.as_bytes(), "line 2: the row exceeds"),
         (
             "key.jsonl",
             b"{\"id\":\"a\",\"event\":\"start\"}\n{\"id\":\"a\",\"evnt\":\"start\"}\n",
             "line 2: unknown field `evnt`",
         ),
         ("cut.jsonl", b"{\"id\":\"a\",\"event\":\"start\"}\n{\"id\":", "line 2: "),
-        ("bytes.jsonl", b"\n{\"id\":\"\xff\",\"event\":\"start\"}\n", "line 2: the line is not UTF-8"),
+        ("bytes.jsonl", b"\n{\"id\":\"\xff\",\"event\":\"start\"}\n", "line 2: the line is not valid UTF-8"),
     ];
-    for (name, text, why) in table {
+    for (name, text, doctor) in table {
         let file = write(dir.path(), name, text);
         // The endpoint is unreachable on purpose. An error about the file proves that the import checks the file before it connects.
         let run = quorate(&["import", &file, "--machine", "lifecycle", "--endpoint", "127.0.0.1:1"]);
-        run.check(1, &[&format!("err:{why}"), &format!("err:{name}")]);
+        run.check(1, &[&format!("err:{doctor}"), &format!("err:{name}")]);
     }
     quorate(&["import", "/does/not/exist.csv", "--machine", "m"])
         .check(1, &["err:cannot read /does/not/exist.csv"]);
@@ -243,7 +243,7 @@ fn a_dry_run_counts_and_proposes_nothing() {
 
 /// Regression test: a repeated import overwrote the file of rejected rows. Rows whose replies the cluster no longer stored were then missing.
 #[test]
-fn the_rejections_that_the_cluster_has_forgotten_stay_in_the_file() {
+fn rejections_with_expired_replies_stay_in_the_file() {
     let dir = tempfile::tempdir().expect("a directory");
     let dev = Dev::start(1, &dir.path().join("data"));
     let file = write(dir.path(), "rows.csv", "id,event\na,stop\na,start\nb,stop\n");
@@ -260,17 +260,17 @@ fn the_rejections_that_the_cluster_has_forgotten_stay_in_the_file() {
          quorate-request: {session}:100:4\r\ncontent-length: 2\r\nconnection: close\r\n\r\n{{}}"
     );
     stream.write_all(request.as_bytes()).expect("it reads");
-    let mut answer = String::new();
-    stream.read_to_string(&mut answer).expect("it answers");
-    assert!(answer.starts_with("HTTP/1.1 201"), "{answer}");
+    let mut response = String::new();
+    stream.read_to_string(&mut response).expect("it answers");
+    assert!(response.starts_with("HTTP/1.1 201"), "{response}");
     let again = import(&dev, &file, "lifecycle");
-    assert_eq!([&again["answered_earlier"], &again["rejected"]], [&json!(2), &json!(1)], "{again:#}");
+    assert_eq!([&again["reply_expired"], &again["rejected"]], [&json!(2), &json!(1)], "{again:#}");
     assert_eq!(rejected(), first);
 }
 
 /// Regression test: an import into the wrong machine warned that each row would be rejected, but proposed the rows anyway.
 #[test]
-fn an_import_into_a_machine_that_knows_no_row_proposes_nothing() {
+fn importing_into_the_wrong_machine_proposes_nothing() {
     let dir = tempfile::tempdir().expect("a directory");
     let dev = Dev::start(1, &dir.path().join("data"));
     let file = write(dir.path(), "rows.csv", "id,event,to\na,open,\nb,,Closed\n");
@@ -280,7 +280,7 @@ fn an_import_into_a_machine_that_knows_no_row_proposes_nothing() {
 }
 
 #[test]
-fn rejected_rows_go_where_the_user_says_or_nothing_is_proposed() {
+fn the_rejected_file_must_be_writable() {
     let dir = tempfile::tempdir().expect("a directory");
     let dev = Dev::start(1, &dir.path().join("data"));
     let file = write(dir.path(), "rows.csv", "id,event\na,stop\n");

@@ -6,6 +6,7 @@ mod backup;
 mod deploy;
 mod dev;
 mod documentation;
+mod help;
 mod import;
 mod node;
 mod offline;

@@ -5,8 +5,8 @@ use std::net::{TcpListener, TcpStream};
 use std::process::{Child, Command, Stdio};
 use std::time::Instant;
 
-use crate::support::dev::{BOUND, Dev};
-use crate::support::run::{Run, program, quorate, write};
+use crate::support::dev::{DEADLINE, Dev};
+use crate::support::run::{Run, binary, quorate, write};
 use crate::support::server::Server;
 
 #[test]
@@ -19,23 +19,24 @@ fn a_server_takes_its_settings_from_file_and_flags_and_stops_at_a_signal() {
         format!("[node]\ndata_dir = \"{data}\"\n\n[listen]\napi = \"127.0.0.1:1\"\npeer = \"127.0.0.1:0\"\n"),
     );
     let arguments = ["server", "--config", &file, "--listen-api", "127.0.0.1:0", "--log-level", "warn"];
-    let mut child = program(&arguments).stderr(Stdio::piped()).spawn().expect("the program runs");
+    let mut child = binary(&arguments).stderr(Stdio::piped()).spawn().expect("the binary runs");
     let mut lines = BufReader::new(child.stderr.take().expect("stderr is piped")).lines();
-    let told = lines.by_ref().map(|line| line.expect("UTF-8")).find(|line| line.contains("clients http://"));
-    let told = told.expect("it says where it listens");
-    let endpoint = told.split_whitespace().find(|word| word.starts_with("http://")).expect("an address");
+    let output =
+        lines.by_ref().map(|line| line.expect("UTF-8")).find(|line| line.contains("clients http://"));
+    let output = output.expect("it says where it listens");
+    let endpoint = output.split_whitespace().find(|word| word.starts_with("http://")).expect("an address");
     let endpoint = endpoint.trim_end_matches(',');
     let at = ["--endpoint", endpoint];
     quorate(&[&at[..], &["create", "lifecycle/a"]].concat()).check(0, &["out:Init"]);
     quorate(&[&at[..], &["propose", "lifecycle/a", "start"]].concat()).check(0, &["out:Running"]);
 
-    let why = quorate(&[&at[..], &["doctor", "-o", "json"]].concat());
-    let findings = why.json()["findings"].as_array().expect("a list").clone();
+    let doctor = quorate(&[&at[..], &["doctor", "-o", "json"]].concat());
+    let findings = doctor.json()["findings"].as_array().expect("a list").clone();
     assert!(
         findings.iter().all(|finding| finding["code"] == "slow_disk"),
-        "the machine may be busy: {why:#?}"
+        "the machine may be busy: {doctor:#?}"
     );
-    why.check(i32::from(!findings.is_empty()), &["out:\"leader\": 1"]);
+    doctor.check(i32::from(!findings.is_empty()), &["out:\"leader\": 1"]);
 
     // A second server with the same data directory does not start.
     let second = ["server", "--config", &file, "--listen-api", "127.0.0.1:0"];
@@ -43,11 +44,10 @@ fn a_server_takes_its_settings_from_file_and_flags_and_stops_at_a_signal() {
 
     // SIGHUP and SIGUSR1 do not stop the server.
     let id = child.id().to_string();
-    for (signal, words) in [("-HUP", "reads its settings only when it starts"), ("-USR1", "node 1 is leader")]
-    {
+    for (signal, words) in [("-HUP", "settings are only read at startup"), ("-USR1", "node 1 is leader")] {
         assert!(Command::new("kill").args([signal, &id]).status().expect("kill runs").success());
-        let told = lines.by_ref().map(|line| line.expect("UTF-8")).find(|line| line.contains("SIG"));
-        assert!(told.as_ref().is_some_and(|line| line.contains(words)), "{told:?}");
+        let output = lines.by_ref().map(|line| line.expect("UTF-8")).find(|line| line.contains("SIG"));
+        assert!(output.as_ref().is_some_and(|line| line.contains(words)), "{output:?}");
     }
     quorate(&[&at[..], &["get", "lifecycle/a"]].concat()).check(0, &["out:Running"]);
 
@@ -91,7 +91,10 @@ fn damage_is_named(data: &str) {
     flip(&text("file"), offset + 50);
     let id = text("what").split([' ', ',']).nth(1).expect("its id").to_owned();
     let run = quorate(&["log", "inspect", data]);
-    run.check(1, &[&format!("out:DAMAGED (repairable) entry {id} is lost here"), "err:asks its peers"]);
+    run.check(
+        1,
+        &[&format!("out:DAMAGED (repairable) entry {id} is lost here"), "err:repair them from its peers"],
+    );
     assert_eq!(json(1)["totals"]["lost_entries"], 1);
 
     flip("LOG", 30);
@@ -107,7 +110,7 @@ fn damage_is_named(data: &str) {
 }
 
 #[test]
-fn the_level_of_the_log_changes_while_the_server_runs_and_lines_of_a_request_name_its_trace() {
+fn the_log_level_changes_at_runtime_and_logs_carry_trace_ids() {
     let dir = tempfile::tempdir().expect("a directory");
     let data = dir.path().to_string_lossy().into_owned();
     let server = Server::start(&["--data-dir", &data, "--log-level", "error", "--log-format", "json"]);
@@ -116,9 +119,9 @@ fn the_level_of_the_log_changes_while_the_server_runs_and_lines_of_a_request_nam
         let head = "PUT /v1/log-level HTTP/1.1\r\nhost: localhost\r\ncontent-type: application/json\r\nconnection: close";
         let body = format!(r#"{{"level":"{level}"}}"#);
         write!(stream, "{head}\r\ncontent-length: {}\r\n\r\n{body}", body.len()).expect("it reads");
-        let mut answer = String::new();
-        stream.read_to_string(&mut answer).expect("it answers");
-        answer
+        let mut response = String::new();
+        stream.read_to_string(&mut response).expect("it answers");
+        response
     };
     assert!(set_level("loud").contains("invalid level `loud`"));
     assert!(set_level("debug").contains(r#"{"level":"debug","before":"error"}"#));
@@ -183,7 +186,7 @@ fn idle_connections_on_both_ports_leave_file_descriptors_for_the_log() {
         let head =
             "POST /v1/machines/lifecycle/instances/a/proposals HTTP/1.0\r\ncontent-type: application/json";
         let mut stream = TcpStream::connect(server.address()).expect("it listens");
-        stream.set_read_timeout(Some(BOUND)).expect("a timeout");
+        stream.set_read_timeout(Some(DEADLINE)).expect("a timeout");
         write!(stream, "{head}\r\ncontent-length: {}\r\n\r\n{body}", body.len()).expect("it reads");
         let mut response = String::new();
         stream.read_to_string(&mut response).expect("it responds");
@@ -197,12 +200,12 @@ fn idle_connections_on_both_ports_leave_file_descriptors_for_the_log() {
 #[test]
 fn a_watch_that_cannot_reconnect_says_so_and_how_to_continue() {
     let run = quorate(&["--endpoint", "127.0.0.1:1", "--timeout", "1s", "watch", "--from", "00000007-4.0"]);
-    run.check(6, &["err:cannot reconnect", "err:continue with --from 00000007-4.0", "err:127.0.0.1:1"]);
+    run.check(6, &["err:cannot reconnect", "err:resume with --from 00000007-4.0", "err:127.0.0.1:1"]);
 }
 
 /// Regression test: without a quorum a command needed a minute to fail, and gave no reason (Q13).
 #[test]
-fn without_a_quorum_a_command_says_early_what_is_missing_and_ends_in_its_time() {
+fn without_a_quorum_commands_explain_the_wait_and_time_out() {
     let dir = tempfile::tempdir().expect("a directory");
     let data = dir.path().to_string_lossy().into_owned();
     let members = "cluster.members=1=127.0.0.1:0,2=127.0.0.1:1,3=127.0.0.1:2";
@@ -212,8 +215,8 @@ fn without_a_quorum_a_command_says_early_what_is_missing_and_ends_in_its_time() 
         "err:waiting: there is no leader: node 1 has an empty data directory",
         "err:; node 2 at 127.0.0.1:1: ",
         "err:; node 3 at",
-        "err:gives up after 4s",
-        "err:Nothing was changed",
+        "err:giving up after 4s",
+        "err:not applied: ",
         "err:quorate cluster status",
     ];
     run.check(6, &words);
@@ -239,7 +242,7 @@ fn without_a_quorum_a_command_says_early_what_is_missing_and_ends_in_its_time() 
 
 /// The archive of `debug zip` must contain no secret, because operators attach it to bug reports.
 #[test]
-fn the_archive_for_a_report_names_missing_nodes_and_has_no_secret() {
+fn debug_zip_lists_missing_nodes_and_has_no_secrets() {
     let dir = tempfile::tempdir().expect("a directory");
     let at = |name: &str| dir.path().join(name).to_string_lossy().into_owned();
     let token = "cluster.token=a-well-known-secret";
@@ -248,10 +251,10 @@ fn the_archive_for_a_report_names_missing_nodes_and_has_no_secret() {
     // Right after its start a node does not report its peers yet.
     let begin = Instant::now();
     while !server.run(&["cluster", "status"]).stdout.contains("n2") {
-        assert!(begin.elapsed() < BOUND, "the node never reports its peers");
+        assert!(begin.elapsed() < DEADLINE, "the node never reports its peers");
     }
     let zip = ["debug", "zip", "--file", &at("report.zip")];
-    server.run(&zip).check(0, &["out:report.zip", "err:warning: node 2 at 127.0.0.1:1 did not answer: "]);
+    server.run(&zip).check(0, &["out:report.zip", "err:warning: node 2 at 127.0.0.1:1 did not respond: "]);
     // The files in the archive are not compressed.
     let archive = std::fs::read(at("report.zip")).expect("the archive is there");
     let archive = String::from_utf8_lossy(&archive);
@@ -264,7 +267,7 @@ fn the_archive_for_a_report_names_missing_nodes_and_has_no_secret() {
         "n1/metrics.txt",
         "quorate_leader 0",
         "missing.txt",
-        "node 2 at 127.0.0.1:1 did not answer: ",
+        "node 2 at 127.0.0.1:1 did not respond: ",
     ] {
         assert!(archive.contains(text), "`{text}` is missing");
     }
@@ -284,23 +287,23 @@ fn a_server_joins_a_running_cluster_by_the_address_of_any_member() {
     let everywhere =
         ["--insecure", "--listen-api", "127.0.0.1:0", "--listen-peer", "0.0.0.0:0", "--log-level", "warn"];
     let arguments = [&["server", "--join", &member, "--data-dir", &data], &everywhere[..]].concat();
-    quorate(&arguments).check(2, &["err:the other nodes cannot connect to", "err:--advertise-peer"]);
-    let lost = LostAnswer::start(&member);
+    quorate(&arguments).check(2, &["err:other nodes cannot connect to", "err:--advertise-peer"]);
+    let lost = LossyProxy::start(&member);
     let through = ["server", "--join", &lost.address, "--data-dir", &data, "--advertise-peer", "localhost:0"];
     let arguments = [&through[..], &everywhere[..]].concat();
-    let mut child = program(&arguments).stderr(Stdio::piped()).spawn().expect("the program runs");
+    let mut child = binary(&arguments).stderr(Stdio::piped()).spawn().expect("the binary runs");
     let mut lines = BufReader::new(child.stderr.take().expect("stderr is piped")).lines();
-    let mut told: Vec<String> = Vec::new();
-    while told.last().is_none_or(|line| !line.contains("clients http://")) {
-        told.push(lines.next().expect("it says where it listens").expect("UTF-8"));
+    let mut output: Vec<String> = Vec::new();
+    while output.last().is_none_or(|line| !line.contains("clients http://")) {
+        output.push(lines.next().expect("it says where it listens").expect("UTF-8"));
     }
     let endpoint =
-        told.last().and_then(|line| line.split_whitespace().find(|word| word.starts_with("http://")));
+        output.last().and_then(|line| line.split_whitespace().find(|word| word.starts_with("http://")));
     let endpoint = endpoint.expect("an address").trim_end_matches(',').to_owned();
     // The answer was lost, but the node was added only once.
-    let says = |words: &str| told.iter().any(|line| line.contains(words));
-    assert!(says("it is unknown whether the cluster has added this node"), "{told:#?}");
-    assert!(says("node 4 of cluster") && says("reached at localhost:"), "{told:#?}");
+    let says = |words: &str| output.iter().any(|line| line.contains(words));
+    assert!(says("the join request may have been applied"), "{output:#?}");
+    assert!(says("node 4 of cluster") && says("peer address localhost:"), "{output:#?}");
     let at = ["--endpoint", endpoint.as_str()];
     quorate(&[&at[..], &["propose", "lifecycle/a", "start"]].concat()).check(0, &["out:Running"]);
     let status = dev.run(&["cluster", "status"]);
@@ -309,14 +312,14 @@ fn a_server_joins_a_running_cluster_by_the_address_of_any_member() {
     let id = child.id().to_string();
     assert!(Command::new("kill").args(["-TERM", &id]).status().expect("kill runs").success());
     assert_eq!(child.wait().expect("it ends").code(), Some(0));
-    dev.run(&["cluster", "remove", "4"]).check(0, &["out:n4 is removed"]);
+    dev.run(&["cluster", "remove", "4"]).check(0, &["out:n4 was removed"]);
     dev.run(&["cluster", "remove", "4"]).check(3, &["err:not a member"]);
     dev.run(&["cluster", "add", "127.0.0.1:9", "--id", "4"]).check(3, &["err:never reused", "err:5"]);
     // Regression test: `cluster add` accepted a node id so large that the log could not be opened again (Q08).
     for id in ["18446744073709551615", "9007199254740993", "9007199254740992"] {
         dev.run(&["cluster", "add", "127.0.0.1:9", "--id", id]).check(3, &["err:id"]);
     }
-    let words = ["out:n5", "err:must understand feature level 1", "err:--id 5 --listen-peer 127.0.0.1:9"];
+    let words = ["out:n5", "err:must support feature level 1", "err:--id 5 --listen-peer 127.0.0.1:9"];
     dev.run(&["cluster", "add", "127.0.0.1:9", "--learner"]).check(0, &words);
     // A new node cannot take the address of a member that runs.
     let status = dev.run(&["cluster", "status", "--output", "json"]);
@@ -325,12 +328,12 @@ fn a_server_joins_a_running_cluster_by_the_address_of_any_member() {
     let data = dir.path().join("emptied").to_string_lossy().into_owned();
     let again = ["server", "--join", &member, "--data-dir", &data, "--advertise-peer", voter];
     let again = [&again[..], &everywhere[..]].concat();
-    quorate(&again).check(2, &["err:node 1 has the address", "err:is running"]);
+    quorate(&again).check(2, &["err:belongs to node 1", "err:is running"]);
     quorate(&[&again[..], &["--id", "1"]].concat()).check(2, &["err:is running"]);
     // A node from `cluster add` finds its id by its address.
     let data = dir.path().join("added").to_string_lossy().into_owned();
     let added = ["server", "--join", &member, "--data-dir", &data, "--advertise-peer", "127.0.0.1:9"];
-    server_says(&[&added[..], &everywhere[..]].concat(), "node 5 of cluster");
+    start_until(&[&added[..], &everywhere[..]].concat(), "node 5 of cluster");
 }
 
 /// A node that has joined loses its disk, and is started by the same command. With two voters there is no leader to ask.
@@ -341,12 +344,12 @@ fn a_joined_server_that_has_lost_its_disk_is_started_again_by_the_same_command()
     dev.run(&["create", "lifecycle/a"]).check(0, &["out:Init"]);
     let data = dir.path().join("joined").to_string_lossy().into_owned();
     let join = ["server", "--join", &dev.endpoints, "--data-dir", &data, "--listen-api", "127.0.0.1:0"];
-    let (first, told) =
-        server_says(&[&join[..], &["--listen-peer", "127.0.0.1:0"]].concat(), "clients http://");
-    let peer = told.last().and_then(|line| line.rsplit(' ').next()).expect("it says where peers reach it");
+    let (first, output) =
+        start_until(&[&join[..], &["--listen-peer", "127.0.0.1:0"]].concat(), "clients http://");
+    let peer = output.last().and_then(|line| line.rsplit(' ').next()).expect("it says where peers reach it");
     let begin = Instant::now();
     while dev.run(&["cluster", "status", "-o", "json"]).json()["voters"] != 2 {
-        assert!(begin.elapsed() < BOUND, "the node does not become a voter");
+        assert!(begin.elapsed() < DEADLINE, "the node does not become a voter");
     }
     // Each of these commits needs node 2, so afterwards the change of voters is complete.
     for event in ["start", "stop"] {
@@ -354,8 +357,8 @@ fn a_joined_server_that_has_lost_its_disk_is_started_again_by_the_same_command()
     }
     drop(first);
     std::fs::remove_dir_all(&data).expect("the directory is free");
-    let (_second, told) = server_says(&[&join[..], &["--listen-peer", peer]].concat(), "clients http://");
-    assert!(told.iter().any(|line| line.contains("node 2 of cluster")), "{told:#?}");
+    let (_second, output) = start_until(&[&join[..], &["--listen-peer", peer]].concat(), "clients http://");
+    assert!(output.iter().any(|line| line.contains("node 2 of cluster")), "{output:#?}");
     dev.run(&["propose", "lifecycle/a", "reset"]).check(0, &["out:Init"]);
 }
 
@@ -365,7 +368,7 @@ fn a_server_waits_for_the_member_that_it_is_to_join() {
     let data = dir.path().to_string_lossy().into_owned();
     let listens = ["--listen-api", "127.0.0.1:0", "--listen-peer", "127.0.0.1:0"];
     let join = ["server", "--join", "127.0.0.1:1", "--data-dir", &data];
-    let (mut server, _) = server_says(&[&join[..], &listens].concat(), "waiting for the member in --join");
+    let (mut server, _) = start_until(&[&join[..], &listens].concat(), "waiting for the member in --join");
     assert!(Command::new("kill").arg(server.0.id().to_string()).status().expect("kill runs").success());
     assert_eq!(server.0.wait().expect("it ends").code(), Some(0));
 }
@@ -380,20 +383,20 @@ impl Drop for Killed {
 }
 
 /// Starts a server and reads its stderr until a line contains `words`.
-fn server_says(arguments: &[&str], words: &str) -> (Killed, Vec<String>) {
-    let mut child = program(arguments).stderr(Stdio::piped()).spawn().expect("the program runs");
+fn start_until(arguments: &[&str], words: &str) -> (Killed, Vec<String>) {
+    let mut child = binary(arguments).stderr(Stdio::piped()).spawn().expect("the binary runs");
     let mut lines = BufReader::new(child.stderr.take().expect("stderr is piped")).lines();
     let child = Killed(child);
-    let mut told: Vec<String> = Vec::new();
-    while told.last().is_none_or(|line| !line.contains(words)) {
+    let mut output: Vec<String> = Vec::new();
+    while output.last().is_none_or(|line| !line.contains(words)) {
         match lines.next() {
-            Some(line) => told.push(line.expect("UTF-8")),
-            None => panic!("it ended without `{words}`: {told:#?}"),
+            Some(line) => output.push(line.expect("UTF-8")),
+            None => panic!("it ended without `{words}`: {output:#?}"),
         }
     }
     // Keep reading the server's stderr. Otherwise the pipe would fill up and block the server.
     std::thread::spawn(move || lines.for_each(drop));
-    (child, told)
+    (child, output)
 }
 
 /// Tests two restarts of a node that joins a cluster:
@@ -408,15 +411,15 @@ fn a_server_that_dies_while_it_joins_is_started_again_by_the_same_command() {
     let dev = Dev::start(3, &dir.path().join("dev"));
     dev.run(&["create", "lifecycle/a"]).check(0, &["out:Init"]);
     let member = dev.endpoints.split(',').next().expect("it has nodes").to_owned();
-    let lost = LostAnswer::start(&member);
+    let lost = LossyProxy::start(&member);
     let data = dir.path().join("joined").to_string_lossy().into_owned();
     let listens = ["--data-dir", &data, "--listen-api", "127.0.0.1:0", "--listen-peer"];
     // No other test uses this loopback address, so the peer port stays free while the node is down.
     let any_port = if TcpListener::bind("127.78.0.1:0").is_ok() { "127.78.0.1:0" } else { "127.0.0.1:0" };
     let joins = [&["server", "--join", &lost.address], &listens[..], &[any_port]].concat();
-    drop(server_says(&joins, "it is unknown whether the cluster has added this node"));
-    let last_word = |told: &[String]| {
-        let word = |of: &str| told.last().and_then(|line| line.split(of).nth(1)).map(str::to_owned);
+    drop(start_until(&joins, "the join request may have been applied"));
+    let last_word = |output: &[String]| {
+        let word = |of: &str| output.last().and_then(|line| line.split(of).nth(1)).map(str::to_owned);
         let (endpoint, peer) = (word("clients ").expect("an address"), word("peers ").expect("an address"));
         let endpoint = endpoint.split(',').next().expect("it has a first part");
         quorate(&["--endpoint", endpoint, "get", "lifecycle/a"]).check(0, &["out:Init"]);
@@ -425,18 +428,18 @@ fn a_server_that_dies_while_it_joins_is_started_again_by_the_same_command() {
         assert!(!status.stdout.contains("n5"), "{status:#?}");
         peer
     };
-    let (server, told) = server_says(&joins, "clients http://");
-    let peer = last_word(&told);
+    let (server, output) = start_until(&joins, "clients http://");
+    let peer = last_word(&output);
     drop(server);
     // The other nodes know the old address, so the node must listen there again.
-    let (_server, told) = server_says(&[&["server"], &listens[..], &[&peer]].concat(), "clients http://");
-    last_word(&told);
+    let (_server, output) = start_until(&[&["server"], &listens[..], &[&peer]].concat(), "clients http://");
+    last_word(&output);
 }
 
 /// A node that crashed while it was joining a cluster must refuse to start without `--join`. Otherwise it would create a separate cluster and accept
 /// writes there. Known bug Q15.
 #[test]
-fn a_node_that_was_joining_begins_no_cluster_of_its_own() {
+fn an_interrupted_join_does_not_bootstrap_a_new_cluster() {
     let dir = tempfile::tempdir().expect("a directory");
     std::fs::write(dir.path().join("JOINING"), "127.0.0.1:1").expect("it can be written");
     let data = dir.path().to_string_lossy().into_owned();
@@ -449,12 +452,12 @@ fn a_node_that_was_joining_begins_no_cluster_of_its_own() {
 }
 
 /// A proxy in front of a member. It drops the answer to the first request that adds a node.
-struct LostAnswer {
+struct LossyProxy {
     address: String,
 }
 
-impl LostAnswer {
-    fn start(member: &str) -> LostAnswer {
+impl LossyProxy {
+    fn start(member: &str) -> LossyProxy {
         let listener = TcpListener::bind("127.0.0.1:0").expect("a free port");
         let address = listener.local_addr().expect("it is bound").to_string();
         let member = member.trim_start_matches("http://").to_owned();
@@ -465,17 +468,17 @@ impl LostAnswer {
                     (caller.expect("a caller"), TcpStream::connect(&member).expect("it listens"));
                 let request = read_message(&mut caller);
                 called.write_all(&request).expect("it reads");
-                let answer = read_message(&mut called);
+                let response = read_message(&mut called);
                 let adds = request.starts_with(b"POST /v1/cluster/members ");
                 if adds && !lost {
                     lost = true;
                     continue;
                 }
                 // Ignore a write error: the proxy's client may have closed the connection.
-                let _ = caller.write_all(&answer);
+                let _ = caller.write_all(&response);
             }
         });
-        LostAnswer { address }
+        LossyProxy { address }
     }
 }
 

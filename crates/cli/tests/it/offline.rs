@@ -1,4 +1,4 @@
-//! Tests of the CLI that need no cluster: help, usage errors, local checks, shell completions, and the behaviour when no node answers.
+//! Tests of the CLI that need no cluster: help, usage errors, local checks, shell completions, and the behaviour when no node responded.
 
 use std::io::{BufRead, BufReader};
 use std::net::{SocketAddr, TcpListener, TcpStream};
@@ -7,87 +7,15 @@ use std::sync::{Arc, Mutex};
 
 use tokio::net::TcpSocket;
 
-use crate::support::run::{Run, program, quorate, write};
-
-#[test]
-fn help_opens_with_three_examples_and_names_the_exit_codes() {
-    for arguments in [&["--help"][..], &["-h"], &["help"]] {
-        let run = quorate(arguments);
-        run.check(0, &["out:quorate dev", "out:propose", "out:Exit codes: 0 ok", "out:8 done"]);
-        let opening = run.stdout.split("Usage:").next().expect("the text before the usage");
-        let examples = opening.lines().filter(|line| line.trim_start().starts_with("quorate ")).count();
-        assert_eq!(examples, 3, "{opening}");
-    }
-}
-
-#[test]
-fn every_command_tells_its_flags() {
-    let verbs = "dev server apply machine check create propose get list count history import cluster log recover config completions";
-    for verb in verbs.split(' ') {
-        let help = quorate(&[verb, "--help"]);
-        help.check(0, &["out:Usage: quorate"]);
-        let alone = ["dev", "server", "check", "log", "recover", "config", "completions"].contains(&verb);
-        for flag in ["--endpoint", "--timeout"] {
-            assert_eq!(
-                help.stdout.contains(flag),
-                !alone,
-                "only commands for a cluster take {flag}: {help:#?}"
-            );
-        }
-        quorate(&["--help"]).check(0, &[&format!("out:\n  {verb}")]);
-    }
-}
-
-#[test]
-fn a_wrong_call_ends_with_2_and_says_what_is_wrong() {
-    let table: &[(&[&str], &str)] = &[
-        (&[], "Usage"),
-        (&["frobnicate"], "frobnicate"),
-        (&["propse", "a/b", "start"], "propose"),
-        (&["propose", "a/b"], "EVENT"),
-        (&["propose", "a/b", "start", "--to", "Running"], "cannot be used with"),
-        (&["propose", "a", "start"], "names a machine, but no instance"),
-        (&["delete", "a", "--force", "--reason", "test"], "--force deletes only an instance"),
-        (&["propose", "a/", "start"], "an id is empty"),
-        (&["propose", "a/ \u{a0}", "start"], "an id consists of blanks only"),
-        (&["propose", "/b", "start"], "a name is empty"),
-        (
-            &["propose", "a/b", "start", "--data", "[1]"],
-            "--data is not a JSON object: invalid type: array, expected an object",
-        ),
-        (&["propose", "a/b", "start", "--data", r#"{"by":1,"by":2}"#], "--data: by: duplicate key"),
-        (
-            &["propose", "a/b", "start", "--data", r#"{"n":[1,99999999999999999999]}"#],
-            "--data: n[1]: the number",
-        ),
-        (&["propose", "a/b", "start", "--key", ""], "'--key <KEY>': it has 0 bytes"),
-        // Regression test: the error for an invalid `--key` named an HTTP header instead of the flag.
-        (&["propose", "a/b", "start", "--key", "größe"], "'größe' for '--key <KEY>': may contain only ASCII"),
-        (&["get", "über/b"], "only ASCII letters"),
-        (&["machine", "list", "-o", "xml"], "table"),
-        (&["machine", "list", "--endpoint", "https://a"], "requires the cluster's CA certificate"),
-        (&["machine", "list", "--endpoint", ","], "at least one endpoint"),
-        (&["machine", "list", "--timeout", "soon"], "as in 500ms, 10s or 1m"),
-        (&["machine", "list", "--timeout", "0"], "longer than 0"),
-        (&["dev", "--nodes", "0"], "1..=9"),
-        (&["dev", "--nodes", "9", "--api-port", "65530"], "leaves no ports"),
-        (&["import", "x.csv"], "--machine"),
-        (&["server", "--set", "listen.api"], "the `=` is missing"),
-        (&["server", "--set", "listen.apo=127.0.0.1:0"], "listen.api"),
-        (&["config", "dump", "--config", "/does/not/exist.toml"], "/does/not/exist.toml"),
-    ];
-    for (arguments, word) in table {
-        quorate(arguments).check(2, &[&format!("err:{word}")]);
-    }
-}
+use crate::support::run::{Run, binary, quorate, write};
 
 /// Regression test: with `QUORATE_ENDPOINTS` set, the usage line showed `--endpoint <URL,...>` as if it were required.
 #[test]
 fn the_usage_line_does_not_name_flags_that_the_environment_sets() {
     let run = |arguments: &[&str], timeout: &str| {
-        let mut command = program(arguments);
+        let mut command = binary(arguments);
         let command = command.env("QUORATE_ENDPOINTS", "127.0.0.1:1").env("QUORATE_TIMEOUT", timeout);
-        Run::of(&command.output().expect("the program runs"))
+        Run::of(&command.output().expect("the binary runs"))
     };
     let usage = run(&["get"], "5s");
     usage.check(2, &["err:Usage: quorate get"]);
@@ -97,7 +25,7 @@ fn the_usage_line_does_not_name_flags_that_the_environment_sets() {
 }
 
 #[test]
-fn check_shows_every_fault_with_its_place_and_needs_no_cluster() {
+fn check_reports_every_error_with_its_location() {
     let dir = tempfile::tempdir().expect("a directory");
     let good = write(
         dir.path(),
@@ -113,7 +41,7 @@ fn check_shows_every_fault_with_its_place_and_needs_no_cluster() {
     let run = quorate(&["check", &good, &bad]);
     run.check(
         1,
-        &["err:colour", "err:Opne", "err:Open", "err:bad.toml:5", "err:bad.toml:8", "err:^", "out:refused"],
+        &["err:colour", "err:Opne", "err:Open", "err:bad.toml:5", "err:bad.toml:8", "err:^", "out:invalid"],
     );
     let report = quorate(&["check", &bad, "-o", "json"]);
     assert_eq!(report.check(1, &[]).json()[0]["errors"].as_array().map(Vec::len), Some(2), "{report:#?}");
@@ -123,7 +51,7 @@ fn check_shows_every_fault_with_its_place_and_needs_no_cluster() {
         "format = 1\nmachine = \"lonely\"\nversion = 1\ninitial = \"A\"\n\n[states.A]\non.a = \"A\"\n\n[states.B]\non.b = \"A\"\n",
     );
     quorate(&["check", &lonely]).check(0, &["err:B", "out:ok"]);
-    quorate(&["check", &lonely, "--strict"]).check(1, &["err:B", "out:refused"]);
+    quorate(&["check", &lonely, "--strict"]).check(1, &["err:B", "out:invalid"]);
     quorate(&["check", "/does/not/exist.toml"]).check(1, &["err:cannot read /does/not/exist.toml"]);
     quorate(&["check", "definition.yaml"]).check(2, &["err:.toml or .json"]);
     // If one file is missing, `quorate check` still checks the other files.
@@ -133,8 +61,8 @@ fn check_shows_every_fault_with_its_place_and_needs_no_cluster() {
         &[
             "err:cannot read /does/not/exist",
             "err:Opne",
-            "out:unread",
-            "out:refused",
+            "out:unreadable",
+            "out:invalid",
             "out:ok",
             "err:3 of 4 files",
         ],
@@ -153,25 +81,25 @@ fn completions_exist_for_each_shell() {
 }
 
 #[test]
-fn without_a_listener_it_ends_with_6_and_says_what_to_do() {
+fn connection_refused_exits_with_6_and_a_hint() {
     // The socket is bound but does not listen, so connections are refused and no other program gets the port.
     let socket = TcpSocket::new_v4().expect("a socket");
     socket.bind(SocketAddr::from(([127, 0, 0, 1], 0))).expect("a free port");
     let address = socket.local_addr().expect("a bound socket has an address").to_string();
-    let told = format!("err:cannot connect to {address}: connection refused");
-    for verb in
+    let output = format!("err:cannot connect to {address}: connection refused");
+    for command in
         [&["machine", "list"][..], &["get", "a/b"], &["propose", "a/b", "start"], &["cluster", "status"]]
     {
-        let arguments = [&["--endpoint", &address], verb].concat();
+        let arguments = [&["--endpoint", &address], command].concat();
         let run = quorate(&arguments);
-        run.check(6, &[&told, "err:is `quorate dev`", "err:QUORATE_ENDPOINTS"]);
-        // Regression test: the command printed "gives up after 10s" and then gave up at once.
-        assert!(!run.stderr.contains("gives up after"), "{run:#?}");
+        run.check(6, &[&output, "err:is `quorate dev`", "err:QUORATE_ENDPOINTS"]);
+        // Regression test: the command printed "giving up after 10s" and then gave up at once.
+        assert!(!run.stderr.contains("giving up after"), "{run:#?}");
     }
 }
 
 #[test]
-fn the_first_calls_of_an_import_are_repeated_as_long_as_patience_lasts() {
+fn an_import_retries_until_its_timeout() {
     let socket = TcpSocket::new_v4().expect("a socket");
     socket.bind(SocketAddr::from(([127, 0, 0, 1], 0))).expect("a free port");
     let address = socket.local_addr().expect("a bound socket has an address").to_string();
@@ -179,9 +107,9 @@ fn the_first_calls_of_an_import_are_repeated_as_long_as_patience_lasts() {
     let file = write(dir.path(), "rows.csv", "id,event\na,start\n");
     let arguments = ["--endpoint", &address, "import", &file, "--machine", "lifecycle", "--timeout"];
     // Regression test: an import waited for a minute without any message.
-    let waiting = "err:waiting: no node answers: cannot connect to";
-    for (patience, words) in [("10ms", "err:no answer for"), ("4", waiting), ("4s", "err:see --timeout")] {
-        quorate(&[&arguments[..], &[patience]].concat()).check(6, &[words, "err:connection refused"]);
+    let waiting = "err:waiting: no node responded: cannot connect to";
+    for (timeout, words) in [("10ms", "err:no response for"), ("4", waiting), ("4s", "err:see --timeout")] {
+        quorate(&[&arguments[..], &[timeout]].concat()).check(6, &[words, "err:connection refused"]);
     }
 }
 
@@ -209,12 +137,12 @@ fn hanging_node() -> (String, Arc<Mutex<Vec<String>>>) {
 
 /// Regression test: `import` with a timeout of 5 s ended after 20 s, because each call to a hanging node had its own timeout of 12 s.
 #[test]
-fn a_call_of_an_import_does_not_last_longer_than_the_patience() {
+fn no_call_outlasts_the_import_timeout() {
     let (address, _) = hanging_node();
     let dir = tempfile::tempdir().expect("a directory");
     let file = write(dir.path(), "rows.csv", "id,event\na,start\n");
     let run = quorate(&["--endpoint", &address, "import", &file, "--machine", "lifecycle", "--timeout", "1"]);
-    run.check(6, &["err:no answer for", "err:did not respond within"]);
+    run.check(6, &["err:no response for", "err:did not respond within"]);
     let within = run.stderr.split("did not respond within ").nth(1).and_then(|rest| rest.split(' ').next());
     let within = within.and_then(|ms| ms.parse::<u64>().ok()).expect("the message has the time in ms");
     assert!(within <= 1_000, "{run:#?}");
@@ -222,7 +150,7 @@ fn a_call_of_an_import_does_not_last_longer_than_the_patience() {
 
 /// Regression test: `list --timeout 2s` took 4 s. After the timeout, the command sent another request, only to build a hint for the error message.
 #[test]
-fn a_list_without_an_answer_sends_no_further_request() {
+fn a_list_that_times_out_sends_no_further_request() {
     let (address, requests) = hanging_node();
     let run = quorate(&["--endpoint", &address, "--timeout", "3s", "list", "lifecycle", "--state", "Init"]);
     run.check(6, &["err:did not respond within"]);
@@ -235,33 +163,30 @@ fn a_list_without_an_answer_sends_no_further_request() {
 
 /// Regression test: a command waited a minute for an answer without printing the reason (Q13).
 #[test]
-fn a_command_that_waits_gives_the_reason_and_ends_in_its_time() {
+fn a_stalled_command_explains_the_wait_and_times_out() {
     // A node that hangs: it accepts connections and never answers.
     let silent = TcpListener::bind("127.0.0.1:0").expect("a free port");
     let address = silent.local_addr().expect("a bound socket has an address").to_string();
-    let mut child = program(&["--endpoint", &address, "--timeout", "4s", "machine", "list"])
+    let mut child = binary(&["--endpoint", &address, "--timeout", "4s", "machine", "list"])
         .stdout(Stdio::piped())
         .stderr(Stdio::piped())
         .spawn()
-        .expect("the program runs");
+        .expect("the binary runs");
     let mut line = String::new();
     BufReader::new(child.stderr.take().expect("it is a pipe")).read_line(&mut line).expect("a line comes");
     assert!(
-        line.starts_with(&format!("waiting: no node answers: {address} did not respond within")),
+        line.starts_with(&format!("waiting: no node responded: {address} did not respond within")),
         "{line}"
     );
-    assert!(line.contains("gives up after 4s, see --timeout"), "{line}");
+    assert!(line.contains("giving up after 4s; see --timeout"), "{line}");
     assert_eq!(child.wait().expect("it ended").code(), Some(6));
 }
 
 #[test]
-fn a_reader_that_goes_away_is_no_error() {
+fn a_closed_pipe_is_not_an_error() {
     for arguments in [&["completions", "bash"][..], &["--help"], &["config", "dump"]] {
-        let mut child = program(arguments)
-            .stdout(Stdio::piped())
-            .stderr(Stdio::piped())
-            .spawn()
-            .expect("the program runs");
+        let mut child =
+            binary(arguments).stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().expect("the binary runs");
         drop(child.stdout.take());
         let output = child.wait_with_output().expect("it ends");
         Run::of(&output).check(0, &[]);
@@ -277,7 +202,7 @@ fn colours_are_for_terminals_only() {
 /// Regression test: there was no warning if every user could change the data directory (Q21).
 #[cfg(unix)]
 #[test]
-fn a_data_directory_that_others_can_change_is_told() {
+fn a_world_writable_data_directory_gets_a_warning() {
     use std::os::unix::fs::PermissionsExt as _;
     let dir = tempfile::tempdir().expect("a directory");
     let path = dir.path().to_string_lossy().into_owned();
@@ -286,7 +211,7 @@ fn a_data_directory_that_others_can_change_is_told() {
     let start = || quorate(&["server", "--data-dir", &path, "--listen-api", &address]);
     assert!(!start().check(1, &["err:another program uses this port"]).stderr.contains("chmod"));
     std::fs::set_permissions(dir.path(), std::fs::Permissions::from_mode(0o777)).expect("it is ours");
-    start().check(1, &["err:warning: other users", "err:its mode is 0777", &format!("err:chmod 700 {path}")]);
+    start().check(1, &["err:is writable by other users", "err:mode 0777", &format!("err:chmod 700 {path}")]);
 }
 
 #[test]
@@ -302,10 +227,10 @@ fn settings_are_dumped_with_their_origin() {
 }
 
 #[test]
-fn a_log_is_looked_for_where_it_is_named() {
+fn log_inspect_requires_a_data_directory() {
     let dir = tempfile::tempdir().expect("a directory");
     let path = dir.path().to_string_lossy().into_owned();
-    quorate(&["log", "inspect", &path]).check(1, &["err:is not the data directory"]);
+    quorate(&["log", "inspect", &path]).check(1, &["err:is not a node's data directory"]);
     quorate(&["log", "inspect", "/does/not/exist"]).check(1, &["err:/does/not/exist"]);
 }
 
@@ -320,7 +245,7 @@ fn rejected_rows_never_replace_the_imported_file() {
     std::os::unix::fs::symlink(&import, path("soft.csv")).expect("linked");
     for rejected in ["rows.csv", "hard.csv", "soft.csv"] {
         let run = quorate(&["import", &import, "--machine", "m", "--rejected", &path(rejected)]);
-        run.check(2, &["err:is the imported file itself"]);
+        run.check(2, &["err:is the input file"]);
     }
     assert_eq!(std::fs::read_to_string(&import).expect("read"), "id,event\na,start\n");
 }
@@ -340,6 +265,6 @@ fn a_deletion_with_an_unknown_outcome_names_its_key() {
     let (address, _) = hanging_node();
     for target in ["door", "door/front"] {
         let run = quorate(&["--endpoint", &address, "--timeout", "3s", "delete", target]);
-        assert!(run.stderr.contains("repeat the same command with --key"), "{run:#?}");
+        assert!(run.stderr.contains("retry with --key"), "{run:#?}");
     }
 }

@@ -6,19 +6,19 @@ use std::time::{Duration, Instant};
 
 use serde_json::Value;
 
-use crate::support::dev::{BOUND, Dev};
+use crate::support::dev::{DEADLINE, Dev};
 use crate::support::run::{Run, quorate};
 use crate::support::server::Server;
 
 /// Repeats a command until its outcome is the expected one.
-fn eventually(run: impl Fn() -> Run, holds: impl Fn(&Run) -> bool) -> Run {
+fn eventually(run: impl Fn() -> Run, predicate: impl Fn(&Run) -> bool) -> Run {
     let begin = Instant::now();
     loop {
         let outcome = run();
-        if holds(&outcome) {
+        if predicate(&outcome) {
             return outcome;
         }
-        assert!(begin.elapsed() < BOUND, "{outcome:#?}");
+        assert!(begin.elapsed() < DEADLINE, "{outcome:#?}");
         std::thread::sleep(Duration::from_millis(200));
     }
 }
@@ -38,13 +38,13 @@ fn settled(server: &Server, flags: &[&str], voters: usize) -> Vec<u64> {
 }
 
 /// Waits until `quorate doctor` reports exactly these codes, and returns the texts. The disks of a busy host may be slow.
-fn diagnosed(why: impl Fn(&[&str]) -> Run, codes: &[&str]) -> String {
+fn diagnosed(doctor: impl Fn(&[&str]) -> Run, codes: &[&str]) -> String {
     let findings = |run: &Run| -> Vec<Value> {
         let all = run.json()["findings"].as_array().cloned().expect("a list");
         all.into_iter().filter(|finding| finding["code"] != "slow_disk").collect()
     };
     let has_codes = |run: &Run| findings(run).iter().map(|finding| &finding["code"]).eq(codes);
-    let run = eventually(|| why(&["doctor", "-o", "json"]), has_codes);
+    let run = eventually(|| doctor(&["doctor", "-o", "json"]), has_codes);
     assert!(codes.is_empty() || run.code != 0, "{run:#?}");
     findings(&run).iter().map(|finding| finding["what"].to_string()).collect()
 }
@@ -124,7 +124,7 @@ fn after_a_restore_the_existing_certificates_join_in_any_order_on_new_hosts() {
     std::fs::remove_file(at("certs/ca.key")).expect("it is there");
 
     let restore = ["backup", "restore", &at("backup"), "--data-dir"];
-    quorate(&[&restore[..], &[&at("new")]].concat()).check(0, &["out:of n1 alone"]);
+    quorate(&[&restore[..], &[&at("new")]].concat()).check(0, &["out:n1 as its only member"]);
     // The certificates do not name this host.
     let own = ["--config", &at("new/recovered.toml"), "--certs", &at("certs/node-1")];
     let first = Server::start_on(&address(20), "127.0.0.1:0", &own);
@@ -137,7 +137,7 @@ fn after_a_restore_the_existing_certificates_join_in_any_order_on_new_hosts() {
     others[1].run(&[&client[..], &["propose", "lifecycle/a", "start"]].concat()).check(0, &["out:Running"]);
 
     quorate(&[&restore[..], &[&at("other"), "--id", "0"]].concat()).check(2, &["err:invalid node id"]);
-    quorate(&[&restore[..], &[&at("other"), "--id", "3"]].concat()).check(0, &["out:of n3 alone"]);
+    quorate(&[&restore[..], &[&at("other"), "--id", "3"]].concat()).check(0, &["out:n3 as its only member"]);
 }
 
 #[test]
@@ -154,11 +154,11 @@ fn doctor_finds_a_cut_between_two_nodes_through_any_one_endpoint() {
         )
     };
     let [first, second, third] = [1, 2, 3].map(|id| start(id, &peers));
-    diagnosed(|why| second.run(why), &[]);
+    diagnosed(|doctor| second.run(doctor), &[]);
     drop(first);
     let first = start(1, &[peers[0].clone(), peers[1].clone(), address(33)]);
     for server in [&first, &second, &third] {
-        let text = diagnosed(|why| server.run(why), &["partial_partition"]);
+        let text = diagnosed(|doctor| server.run(doctor), &["partial_partition"]);
         assert!(text.contains("node 1 cannot reach node 3"), "{text}");
     }
 }
@@ -170,22 +170,22 @@ fn doctor_names_two_voters_another_cluster_a_dead_endpoint_and_a_rejected_node()
     let first = Server::start(&["--data-dir", &at("1")]);
     let peer = address(40);
     let second = Server::start_on("127.0.0.1:0", &peer, &["--data-dir", &at("2"), "--join", &first.api]);
-    diagnosed(|why| first.run(why), &["two_voters"]);
-    let with = |other: &str, why: &[&str]| {
-        quorate(&[&["--endpoint", &format!("{},{other}", first.api)], why].concat())
+    diagnosed(|doctor| first.run(doctor), &["two_voters"]);
+    let with = |other: &str, doctor: &[&str]| {
+        quorate(&[&["--endpoint", &format!("{},{other}", first.api)], doctor].concat())
     };
-    diagnosed(|why| with("127.0.0.1:1", why), &["endpoint_failed", "two_voters"]);
+    diagnosed(|doctor| with("127.0.0.1:1", doctor), &["endpoint_failed", "two_voters"]);
 
     drop(second);
-    let stranger = Server::start_on(
+    let outsider = Server::start_on(
         "127.0.0.1:0",
         &peer,
         &["--id", "2", "--data-dir", &at("3"), "--set", "cluster.token=other"],
     );
-    let text = diagnosed(|why| first.run(why), &["no_leader", "rejected", "two_voters"]);
+    let text = diagnosed(|doctor| first.run(doctor), &["no_leader", "rejected", "two_voters"]);
     assert!(text.contains("wrong cluster"), "{text}");
     eventually(
-        || with(&stranger.api, &["doctor"]),
+        || with(&outsider.api, &["doctor"]),
         |run| run.stdout.contains("belong to 2 different clusters"),
     );
 }

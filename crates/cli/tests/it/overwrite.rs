@@ -27,7 +27,7 @@ fn cert_node_renews_its_own_files_and_keeps_those_of_another_ca() {
     let issue = ["cert", "node", "1", "--dir", &certs];
     quorate(&issue).check(0, &[]);
     quorate(&issue).check(0, &[]);
-    check(dir.path(), "node-1/ca.crt", &issue, 1, "err:files of another CA");
+    check(dir.path(), "node-1/ca.crt", &issue, 1, "err:files from another CA");
 }
 
 #[test]
@@ -36,7 +36,7 @@ fn import_keeps_a_file_that_holds_no_rejected_rows() {
     let rows = write(dir.path(), "rows.csv", "id,event\na,stop\n");
     let other = dir.path().join("other.csv");
     let arguments = ["import", &rows, "--machine", "lifecycle", "--rejected", &other.to_string_lossy()];
-    check(dir.path(), "other.csv", &arguments, 2, "err:is not a file of rejected rows");
+    check(dir.path(), "other.csv", &arguments, 2, "err:does not contain rejected rows");
 }
 
 #[test]

@@ -14,7 +14,7 @@ fn cluster_of(survey: &Run) -> String {
 }
 
 #[test]
-fn a_survivor_becomes_a_new_cluster_with_all_that_it_held_and_the_old_one_never_meets_it() {
+fn a_survivor_becomes_a_new_cluster_that_refuses_old_nodes() {
     let dir = tempfile::tempdir().expect("a directory");
     let at = |name: &str| dir.path().join(name).to_string_lossy().into_owned();
     let dev = Dev::start(3, &dir.path().join("data"));
@@ -38,11 +38,11 @@ fn a_survivor_becomes_a_new_cluster_with_all_that_it_held_and_the_old_one_never_
     refused(&n1, &new, &old);
 
     let made = quorate(&["recover", &n1, "--into", &new, "--give-up", &old]);
-    made.check(0, &["out:of n1 alone", "err:recovered.toml"]);
+    made.check(0, &["out:n1 as its only member", "err:recovered.toml"]);
     let again = quorate(&["recover", &n1, "--into", &new, "--give-up", &old]);
     assert_eq!(again.check(0, &[]).stdout, made.stdout, "the same call again changes nothing");
     quorate(&["recover", &n1, "--into", &at("other"), "--give-up", &old]).check(1, &["err:TOMBSTONE"]);
-    quorate(&["recover", &n1]).check(0, &["out:given up", "err:given up already"]);
+    quorate(&["recover", &n1]).check(0, &["out:given up", "err:already recovered"]);
     // After the recovery, a node refuses to start with the old data directory.
     let zombie = ["server", "--join", "127.0.0.1:1", "--data-dir", &n1, "--listen-api", "127.0.0.1:0"];
     quorate(&zombie).check(1, &["err:was given up", "err:--join"]);
@@ -109,8 +109,8 @@ fn returns_and_is_refused(dir: &Path, data: &str, first: &Server) {
         ),
     );
     let _dead = Server::start(&["--config", &settings]);
-    let told = first.until(|line| line.contains("wrong cluster"));
-    assert!(told.contains("a different cluster than n3"), "{told}");
-    assert_eq!(told.matches(" node=").count(), 1, "each line names its node once: {told}");
-    assert_eq!(told.matches(" address=").count(), 1, "and whoever called: {told}");
+    let output = first.until(|line| line.contains("wrong cluster"));
+    assert!(output.contains("a different cluster than n3"), "{output}");
+    assert_eq!(output.matches(" node=").count(), 1, "each line names its node once: {output}");
+    assert_eq!(output.matches(" address=").count(), 1, "and whoever called: {output}");
 }

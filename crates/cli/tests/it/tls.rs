@@ -17,7 +17,7 @@ fn path(dir: &Path, name: &str) -> String {
 }
 
 #[test]
-fn a_node_with_certificates_answers_only_clients_that_show_a_valid_one() {
+fn tls_requires_a_valid_client_certificate() {
     let dir = tempfile::tempdir().expect("a directory");
     let [certs, other, data] = ["certs", "other", "data"].map(|name| path(dir.path(), name));
     for certs in [&certs, &other] {
@@ -25,7 +25,7 @@ fn a_node_with_certificates_answers_only_clients_that_show_a_valid_one() {
         cert(certs, &["client", "alice"]).check(0, &["out:client-alice", "err:export QUORATE_CERTS="]);
     }
     cert(&certs, &["init"]).check(1, &["err:already contains a CA"]);
-    cert(&certs, &["node", "1=node.example,10.1.2.3", "x"]).check(2, &["err:`x` names no node"]);
+    cert(&certs, &["node", "1=node.example,10.1.2.3", "x"]).check(2, &["err:invalid node `x`"]);
     cert(&certs, &["node", "1=node.example,10.1.2.3"]).check(0, &["out:node-1"]);
     let own = format!("{certs}/node-1");
     quorate(&["server", "--id", "2", "--data-dir", &data, "--certs", &own])
@@ -51,7 +51,7 @@ fn a_node_with_certificates_answers_only_clients_that_show_a_valid_one() {
 }
 
 #[test]
-fn a_cluster_with_certificates_takes_a_node_whose_certificate_names_its_id() {
+fn a_node_joins_with_the_id_in_its_certificate() {
     let dir = tempfile::tempdir().expect("a directory");
     let dev = Dev::start_with(3, dir.path(), &["--tls"]);
     let certs = path(dir.path(), "certs");

@@ -6,8 +6,8 @@ use std::time::Instant;
 
 use serde_json::json;
 
-use crate::support::dev::{BOUND, Dev};
-use crate::support::run::{program, quorate, write};
+use crate::support::dev::{DEADLINE, Dev};
+use crate::support::run::{binary, quorate, write};
 
 #[test]
 fn the_tour() {
@@ -61,7 +61,7 @@ fn the_tour() {
         let begin = Instant::now();
         loop {
             let moved = run(&[&["cluster", "transfer"], arguments].concat());
-            if moved.code == 0 || begin.elapsed() > BOUND {
+            if moved.code == 0 || begin.elapsed() > DEADLINE {
                 return moved;
             }
         }
@@ -88,7 +88,36 @@ fn the_tour() {
 }
 
 #[test]
-fn a_key_gets_its_first_answer_again_and_no_second_transition() {
+fn queue_and_webhook_commands() {
+    let dir = tempfile::tempdir().expect("a directory");
+    let dev = Dev::start(1, &dir.path().join("data"));
+    let steps = r#"{"steps": [{"machine": "lifecycle", "id": "a"}, {"machine": "lifecycle", "id": "b"}]}"#;
+    let steps = write(dir.path(), "steps.json", steps);
+    let commands = [
+        "transact STEPS",
+        "take lifecycle --state Init start",
+        "take lifecycle --state Stopped reset",
+        "delete lifecycle/b --force --reason test",
+        "migrate lifecycle --dry-run",
+        "diagram lifecycle",
+        "webhook set mail http://127.0.0.1:1/ --of lifecycle",
+        "webhook pause mail",
+        "webhook delete mail",
+        "webhook resume mail",
+        "webhook list",
+    ];
+    let transcript = commands.map(|command| {
+        let run = dev.run(
+            &command.split(' ').map(|word| if word == "STEPS" { &steps } else { word }).collect::<Vec<_>>(),
+        );
+        format!("$ quorate {command}\n{}{}exit {}\n", run.stdout, run.stderr, run.code)
+    });
+    let filters = vec![(r"(?m)\d+:\d+$", "[entry]"), (r"(?m)^waiting: .*\n", "")];
+    insta::with_settings!({ filters => filters }, { insta::assert_snapshot!(transcript.join("\n")) });
+}
+
+#[test]
+fn a_repeated_key_replays_the_first_response() {
     let dir = tempfile::tempdir().expect("a directory");
     let dev = Dev::start(1, dir.path());
     dev.run(&["create", "lifecycle/k"]).check(0, &[]);
@@ -104,7 +133,7 @@ fn a_key_gets_its_first_answer_again_and_no_second_transition() {
 
 /// Regression test: the hint for an unknown event listed the events of the newest definition, not those of the instance's version.
 #[test]
-fn the_hint_after_an_unknown_event_names_those_of_the_instance() {
+fn the_unknown_event_hint_uses_the_version_of_the_instance() {
     let dir = tempfile::tempdir().expect("a directory");
     let dev = Dev::start(1, &dir.path().join("data"));
     let apply = |version: u64, event: &str| {
@@ -117,11 +146,11 @@ fn the_hint_after_an_unknown_event_names_those_of_the_instance() {
     apply(1, "knock");
     dev.run(&["create", "door/a"]).check(0, &[]);
     apply(2, "ring");
-    dev.run(&["propose", "door/a", "climb"]).check(3, &["err:the events are: knock\n"]);
+    dev.run(&["propose", "door/a", "climb"]).check(3, &["err:known events: knock\n"]);
 }
 
 #[test]
-fn explain_tells_each_step_on_every_node() {
+fn explain_shows_each_step_on_every_node() {
     let dir = tempfile::tempdir().expect("a directory");
     let dev = Dev::start(3, dir.path());
     dev.run(&["create", "lifecycle/e"]).check(0, &[]);
@@ -133,10 +162,10 @@ fn explain_tells_each_step_on_every_node() {
             run.check(
                 0,
                 &[
-                    "out:accepted from the client",
+                    "out:received from the client",
                     "out:appended as entry",
-                    "out:acknowledged by",
-                    "out:committed: a quorum",
+                    "out:persisted on",
+                    "out:committed by a quorum",
                     "out:applied",
                 ],
             );
@@ -149,7 +178,7 @@ fn explain_tells_each_step_on_every_node() {
         if terms.len() == 1 {
             return assert_eq!(forwarded, 2, "two of three nodes are followers");
         }
-        assert!(begin.elapsed() < BOUND, "no leader lasts for three proposals");
+        assert!(begin.elapsed() < DEADLINE, "no leader lasts for three proposals");
     }
 }
 
@@ -164,12 +193,12 @@ fn ids_may_hold_anything_but_control_characters() {
         let get = dev.run(&["get", &target, "-o", "json"]);
         assert_eq!(get.json()["id"], id);
     }
-    dev.run(&["list", "lifecycle", "--limit", "2"]).check(0, &["err:there are more"]);
+    dev.run(&["list", "lifecycle", "--limit", "2"]).check(0, &["err:raise --limit"]);
 }
 
 /// Regression test: escape sequences in texts from users reached the terminal of an operator (Q17).
 #[test]
-fn texts_of_users_are_shown_and_not_acted_on() {
+fn control_characters_are_escaped() {
     let dir = tempfile::tempdir().expect("a directory");
     let dev = Dev::start(1, &dir.path().join("data"));
     let evil = "\u{1b}]0;owned\u{7} \u{9b}2J \u{202e}fdp.exe\n";
@@ -199,11 +228,11 @@ fn texts_of_users_are_shown_and_not_acted_on() {
     }
     let machines = dev.run(&["machine", "list", "-o", "json"]).json();
     assert_eq!(machines["machines"][0]["description"], evil, "JSON stays the same document");
-    dev.run(&["machine", "list", "--limit", "1"]).check(0, &["out:\\u{1b}]0;owned", "err:there are more"]);
+    dev.run(&["machine", "list", "--limit", "1"]).check(0, &["out:\\u{1b}]0;owned", "err:raise --limit"]);
 }
 
 #[test]
-fn a_signal_stops_it_in_order_and_the_data_stays() {
+fn dev_keeps_its_data_after_any_signal() {
     let dir = tempfile::tempdir().expect("a directory");
     for (round, signal) in ["-INT", "-TERM", "-KILL"].into_iter().enumerate() {
         let dev = Dev::start(3, dir.path());
@@ -220,7 +249,7 @@ fn a_signal_stops_it_in_order_and_the_data_stays() {
 }
 
 #[test]
-fn what_cannot_start_says_why() {
+fn dev_explains_startup_failures() {
     let dir = tempfile::tempdir().expect("a directory");
     let dev = Dev::start(1, dir.path());
     let path = dir.path().to_string_lossy().into_owned();
@@ -245,14 +274,14 @@ fn what_cannot_start_says_why() {
 }
 
 #[test]
-fn the_first_screen_tells_nodes_leader_data_and_what_to_paste() {
+fn dev_prints_the_nodes_and_commands_to_try() {
     let dir = tempfile::tempdir().expect("a directory");
     let path = dir.path().to_string_lossy().into_owned();
-    let mut child = program(&["dev", "--api-port", "0", "--data-dir", &path])
+    let mut child = binary(&["dev", "--api-port", "0", "--data-dir", &path])
         .stdout(std::process::Stdio::piped())
         .stderr(std::process::Stdio::piped())
         .spawn()
-        .expect("the program runs");
+        .expect("the binary runs");
     let stdout = child.stdout.take().expect("stdout is piped");
     let lines = std::io::BufRead::lines(std::io::BufReader::new(stdout));
     let mut screen = Vec::new();
@@ -269,7 +298,7 @@ fn the_first_screen_tells_nodes_leader_data_and_what_to_paste() {
     assert!(String::from_utf8_lossy(&output.stderr).contains("stopping"), "{output:?}");
     let screen = screen.join("\n");
     for word in [
-        "3 nodes, a leader after",
+        "started 3 nodes in",
         "leader",
         "follower",
         "n3",

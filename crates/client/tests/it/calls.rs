@@ -213,7 +213,10 @@ async fn timeout_messages_never_say_zero() {
             .await
             .expect_err("it is silent")
             .to_string();
-        assert!(error.contains("did not respond within") || error.contains("no time left"), "{error}");
+        assert!(
+            error.contains("did not respond within") || error.contains("before the request was sent"),
+            "{error}"
+        );
         assert!(!error.contains(" 0 ms"), "{error}");
     }
 }

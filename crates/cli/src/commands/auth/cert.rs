@@ -1,4 +1,4 @@
-//! `cert` makes the certificates of a cluster: an authority, and a directory for each node and client.
+//! `quorate cert`: creates a CA, and a certificate directory for each node and client.
 
 use std::path::{Path, PathBuf};
 use std::time::Duration;
@@ -13,35 +13,35 @@ use crate::output::stderr::note;
 
 #[derive(clap::Subcommand, Debug)]
 pub(crate) enum CertCommand {
-    /// Make the certificate authority that signs all certificates of a cluster
+    /// Create the cluster's certificate authority (CA)
     Init {
-        /// The domain name to put in all certificates; nodes refuse certificates of another domain
+        /// Trust domain for all certificates; nodes refuse certificates from other domains
         #[arg(long, default_value = "quorate", value_name = "NAME")]
         domain: String,
-        /// The directory of the certificate authority
+        /// The CA's directory
         #[arg(long, default_value = "./certs", value_name = "DIR")]
         dir: PathBuf,
     },
-    /// Make or renew the certificates of nodes
+    /// Issue or renew node certificates
     Node {
-        /// The node ids, each with the names and addresses at which clients reach the node
+        /// Node ids, each with the host names and addresses that clients use to reach it
         #[arg(required = true, value_name = "ID[=HOST,...]")]
         nodes: Vec<String>,
-        /// The directory of the certificate authority
+        /// The CA's directory
         #[arg(long, default_value = "./certs", value_name = "DIR")]
         dir: PathBuf,
-        /// The number of days until the certificates expire
+        /// Validity in days
         #[arg(long, default_value_t = 365, value_parser = clap::value_parser!(u32).range(1..=3650), value_name = "N")]
         days: u32,
     },
-    /// Make or renew the certificate of a client
+    /// Issue or renew a client certificate
     Client {
-        /// The name of the client
+        /// The client's name
         name: String,
-        /// The directory of the certificate authority
+        /// The CA's directory
         #[arg(long, default_value = "./certs", value_name = "DIR")]
         dir: PathBuf,
-        /// The number of days until the certificate expires
+        /// Validity in days
         #[arg(long, default_value_t = 365, value_parser = clap::value_parser!(u32).range(1..=3650), value_name = "N")]
         days: u32,
     },
@@ -53,8 +53,7 @@ pub(crate) fn run(output: &mut Output, command: CertCommand) -> Result<Exit, Cli
             CertificateAuthority::create(&dir, &domain)?;
             output.line(&dir.display().to_string())?;
             note(&format!(
-                "{}/ca.key signs certificates for this cluster: keep it off the nodes\n\
-                 next: quorate cert node 1=HOST 2=HOST 3=HOST",
+                "{}/ca.key can issue certificates for this cluster; do not copy it to the nodes\nnext: quorate cert node 1=HOST 2=HOST 3=HOST",
                 dir.display()
             ));
         }
@@ -66,7 +65,7 @@ pub(crate) fn run(output: &mut Output, command: CertCommand) -> Result<Exit, Cli
                 output.line(&directory.display().to_string())?;
             }
             note(
-                "copy each directory to its machine, and start the node with --certs DIRECTORY; a running node reads new files within seconds",
+                "copy each directory to its host and start the node with --certs DIR; running nodes reload their certificates within seconds",
             );
         }
         CertCommand::Client { name, dir, days } => {
@@ -79,7 +78,7 @@ pub(crate) fn run(output: &mut Output, command: CertCommand) -> Result<Exit, Cli
     Ok(Exit::Ok)
 }
 
-/// Makes a certificate in a directory of its own: `node-1` or `client-alice`.
+/// Issues a certificate into its own directory, e.g. `node-1` or `client-alice`.
 pub(crate) fn issue(
     authority: &CertificateAuthority,
     holder: &Holder,
@@ -105,15 +104,15 @@ fn check_renewal(dir: &Path, directory: &Path) -> Result<(), CliError> {
     if is_empty || ca(dir).zip(ca(directory)).is_some_and(|(own, found)| own.contains(found.trim())) {
         return Ok(());
     }
-    let what = format!("{} holds files of another CA, which would be overwritten", directory.display());
-    Err(CliError::new(Exit::Error, what).hint("move that directory away, or choose another one with --dir"))
+    let what = format!("{} contains files from another CA", directory.display());
+    Err(CliError::new(Exit::Error, what).hint("move it away, or choose another directory with --dir"))
 }
 
-/// Reads `ID` or `ID=HOST,HOST`.
+/// Parses `ID` or `ID=HOST,HOST`.
 fn node(text: &str) -> Result<(u64, Vec<String>), CliError> {
     let (id, hosts) = text.split_once('=').unwrap_or((text, ""));
     let Some(id) = id.parse().ok().filter(|id| *id > 0) else {
-        return Err(CliError::usage(format!("`{text}` names no node: write ID=HOST, as in 1=10.0.0.1")));
+        return Err(CliError::usage(format!("invalid node `{text}`: expected ID=HOST, e.g. 1=10.0.0.1")));
     };
     Ok((id, hosts.split(',').filter(|host| !host.is_empty()).map(str::to_owned).collect()))
 }

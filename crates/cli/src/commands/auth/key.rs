@@ -1,4 +1,4 @@
-//! `key` manages the keys of principals for signed proposals. The private key is made here, and the cluster gets only the public key.
+//! `quorate key`: manages signing keys, and verifies signatures for `history --verify`. Keys are generated locally; the cluster only gets the public half.
 
 use std::cell::Cell;
 use std::fs::OpenOptions;
@@ -7,9 +7,10 @@ use std::os::unix::fs::OpenOptionsExt as _;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, SystemTime};
 
+use hex::FromHex;
 use quorate_api::history::{HistoryKind, HistoryPage, HistoryRecord};
 use quorate_api::meaning::Exit;
-use quorate_api::signed::{PURPOSE, SignedText, from_hex};
+use quorate_api::signed::{PURPOSE, SignedText};
 use quorate_client::SigningKey;
 use quorate_machine::verify_signature;
 
@@ -19,17 +20,17 @@ use crate::output::stderr::{note, warn};
 
 #[derive(clap::Subcommand, Debug)]
 pub(crate) enum KeyCommand {
-    /// Make a signing key for a user or program. The cluster gets only the public key. To see the users and programs, run `quorate token list`
+    /// Create a signing key for a principal and register its public key
     Create {
-        /// The name of the user or program
+        /// The principal's name (see `quorate token list`)
         name: String,
-        /// The new file for the private key [default: NAME.key]
+        /// Where to write the private key; must not exist [default: NAME.key]
         #[arg(long, value_name = "FILE")]
         file: Option<PathBuf>,
     },
-    /// Revoke the signing key of a user or program. The cluster refuses new proposals signed with that key; signatures in histories stay valid
+    /// Revoke a principal's signing key; signatures in histories stay valid
     Revoke {
-        /// The name of the user or program
+        /// The principal's name (see `quorate token list`)
         name: String,
     },
 }
@@ -43,7 +44,7 @@ pub(crate) async fn run(context: &mut Context, command: KeyCommand) -> Result<Ex
         KeyCommand::Revoke { name } => {
             let revoked = context.client.revoke_key(&name).await.map_err(CliError::from_write)?;
             match context.output.is_table() {
-                true => context.output.line(&format!("the key of {name} is revoked on all nodes"))?,
+                true => context.output.line(&format!("revoked the key of {name} on all nodes"))?,
                 false => context.output.value(&revoked)?,
             }
         }
@@ -66,29 +67,29 @@ async fn create(context: &mut Context, name: &str, path: &Path) -> Result<(), Cl
             let _ = std::fs::remove_file(path);
             let failure = CliError::from_write(error);
             let in_doubt = matches!(failure.exit, Exit::Unknown | Exit::Applied);
-            return Err(if in_doubt { failure.hint(again(name)) } else { failure });
+            return Err(if in_doubt { failure.hint(recreate_hint(name)) } else { failure });
         }
     };
     let written = file.write_all(key.to_text().as_bytes()).and_then(|()| file.sync_all());
-    written.map_err(|error| cannot(error).hint(again(name)))?;
+    written.map_err(|error| cannot(error).hint(recreate_hint(name)))?;
     if !context.output.is_table() {
         return context.output.value(&added);
     }
     context.output.line(&path.display().to_string())?;
     let (path, public_key) = (path.display(), key.public_key());
     note(&format!(
-        "{name} signs with `quorate propose --sign {path}`: keep the file secret\nthe public key is {public_key}"
+        "keep the file secret; sign with `quorate propose --sign {path}`\npublic key: {public_key}"
     ));
     Ok(())
 }
 
-fn again(name: &str) -> String {
-    format!("run `quorate key revoke {name}`, and create the key again")
+fn recreate_hint(name: &str) -> String {
+    format!("run `quorate key revoke {name}` and create the key again")
 }
 
 /// Reads a key file.
 pub(crate) fn read(path: &Path) -> Result<SigningKey, CliError> {
-    let cannot = |why: String| CliError::usage(format!("{}: {why}", path.display()));
+    let cannot = |reason: String| CliError::usage(format!("{}: {reason}", path.display()));
     let mut text = String::new();
     let file = std::fs::File::open(path).map_err(|error| cannot(error.to_string()))?;
     file.take(MAX_FILE_BYTES).read_to_string(&mut text).map_err(|error| cannot(error.to_string()))?;
@@ -102,12 +103,12 @@ pub(crate) fn default_until_ms() -> u64 {
     u64::try_from(until.as_millis()).unwrap_or(u64::MAX)
 }
 
-/// Checks the signatures on a page of a history. Each invalid record is named on stderr and counted.
+/// Verifies a page of a history, and reports and counts the invalid signatures.
 pub(crate) fn verify(page: &HistoryPage, invalid: &Cell<u64>) {
     for record in &page.records {
-        if let Err(why) = signer(&page.machine, &page.id, record) {
+        if let Err(reason) = signer(&page.machine, &page.id, record) {
             invalid.set(invalid.get() + 1);
-            warn(&format!("the signature of entry {}:{} is INVALID: {why}", record.term, record.index));
+            warn(&format!("the signature of entry {}:{} is INVALID: {reason}", record.term, record.index));
         }
     }
 }
@@ -117,7 +118,7 @@ pub(crate) fn describe_signature(machine: &str, id: &str, record: &HistoryRecord
     match signer(machine, id, record) {
         Ok(Some((name, key))) => format!("signed by {name} with key {key}"),
         Ok(None) => "unsigned".to_owned(),
-        Err(why) => format!("INVALID: {why}"),
+        Err(reason) => format!("INVALID: {reason}"),
     }
 }
 
@@ -125,10 +126,10 @@ pub(crate) fn describe_signature(machine: &str, id: &str, record: &HistoryRecord
 /// Returns the signer's name and public key, or `None` if the record is unsigned.
 fn signer(machine: &str, id: &str, record: &HistoryRecord) -> Result<Option<(String, String)>, &'static str> {
     let Some(proof) = &record.signed else { return Ok(None) };
-    let key = from_hex(&proof.public_key).ok_or("the public key is malformed")?;
-    let signature = from_hex(&proof.signature).ok_or("the signature is malformed")?;
+    let key = FromHex::from_hex(&proof.public_key).map_err(|_| "the public key is malformed")?;
+    let signature = FromHex::from_hex(&proof.signature).map_err(|_| "the signature is malformed")?;
     if !verify_signature(&key, &proof.text, &signature) {
-        return Err("it does not match the text and the key");
+        return Err("the signature does not match the text and the key");
     }
     let text: SignedText =
         serde_json::from_str(&proof.text).map_err(|_| "the signed text is not a proposal")?;
@@ -155,12 +156,12 @@ fn signer(machine: &str, id: &str, record: &HistoryRecord) -> Result<Option<(Str
         return Err("the signed proposal does not match the history record");
     }
     if record.time_ms > text.until_ms {
-        return Err("its time limit had passed");
+        return Err("the proposal had expired");
     }
     Ok(Some((text.by, proof.public_key.clone())))
 }
 
-/// For how long a signed proposal can be sent, if the user names no time.
+/// The default lifetime of a signed proposal.
 const VALID_FOR: Duration = Duration::from_secs(600);
 /// The maximum size of a key file, in bytes.
 const MAX_FILE_BYTES: u64 = 64 * 1024;
@@ -175,7 +176,7 @@ mod tests {
     use super::describe_signature;
 
     #[test]
-    fn a_record_that_shows_anything_but_the_signed_proposal_is_invalid() {
+    fn a_record_must_match_the_signed_proposal() {
         let key = SigningKey::generate("ann").expect("there are random bytes");
         let start = Propose { event: Some("start".to_owned()), ..Propose::default() };
         let signed = key.sign("job", "7", &start, "k", 100);
@@ -197,8 +198,8 @@ mod tests {
             data: None,
             signed: Some(Proof { text: text.clone(), signature, public_key: key.public_key() }),
         };
-        let told = describe_signature("job", "7", &good);
-        assert_eq!(told, format!("signed by ann with key {}", key.public_key()));
+        let text = describe_signature("job", "7", &good);
+        assert_eq!(text, format!("signed by ann with key {}", key.public_key()));
         assert_eq!(
             describe_signature("job", "7", &HistoryRecord { signed: None, ..good.clone() }),
             "unsigned"
@@ -219,8 +220,8 @@ mod tests {
             (with(&|proof| proof.public_key = other.clone()), "7"),
             (with(&|proof| proof.signature.truncate(126)), "7"),
         ] {
-            let told = describe_signature("job", id, &record);
-            assert!(told.starts_with("INVALID"), "{told}: {record:?}");
+            let text = describe_signature("job", id, &record);
+            assert!(text.starts_with("INVALID"), "{text}: {record:?}");
         }
     }
 }

@@ -1,8 +1,7 @@
-//! `token` manages the principals of a cluster. The token is made here, and the cluster gets only its hash. So no node, log or backup ever has it.
+//! `quorate token`: manages principals. Tokens are generated locally and the cluster only gets their hash, so no node, log or backup ever contains one.
 
 use quorate_api::access::{AddPrincipal, Grant, Role};
 use quorate_api::meaning::Exit;
-use quorate_api::signed::to_hex;
 use quorate_client::ClientError;
 use quorate_machine::Hash;
 use serde::Serialize;
@@ -13,22 +12,22 @@ use crate::output::stderr::{note, warn};
 
 #[derive(clap::Subcommand, Debug)]
 pub(crate) enum TokenCommand {
-    /// Make a token and print it once; programs take it from the variable QUORATE_TOKEN
+    /// Create a token and print it once; clients read it from QUORATE_TOKEN
     Create {
-        /// The name of the user or program, as the history shows it
+        /// The principal's name, as recorded in histories
         name: String,
-        /// reader, proposer, definer or operator; each role includes the earlier ones. PREFIX limits the role to machines whose names start with it
+        /// reader, proposer, definer or operator (each includes the previous ones), optionally limited to machines whose names start with PREFIX
         #[arg(long = "role", required = true, value_name = "ROLE[:PREFIX]")]
         roles: Vec<String>,
-        /// Make no token, but give the roles to the client certificate with this name
+        /// Grant the roles to the client certificate with this name instead of creating a token
         #[arg(long)]
         certificate: bool,
     },
-    /// List the users and programs with their roles
+    /// List principals and their roles
     List,
-    /// Refuse a token from now on, on all nodes, or take the roles from a client certificate
+    /// Revoke a token, or the roles of a client certificate, on all nodes
     Revoke {
-        /// The name of the user or program
+        /// The principal's name
         name: String,
     },
 }
@@ -51,7 +50,7 @@ pub(crate) async fn run(context: &mut Context, command: TokenCommand) -> Result<
         TokenCommand::Revoke { name } => {
             let revoked = context.client.revoke_principal(&name).await.map_err(CliError::from_write)?;
             match context.output.is_table() {
-                true => context.output.line(&format!("{name} is revoked on all nodes"))?,
+                true => context.output.line(&format!("revoked {name} on all nodes"))?,
                 false => context.output.value(&revoked)?,
             }
         }
@@ -66,15 +65,15 @@ async fn create(
     certificate: bool,
 ) -> Result<(), CliError> {
     for role in &roles {
-        let grant = role.parse::<Grant>().map_err(|why| {
-            CliError::usage(why).hint("write --role ROLE or --role ROLE:PREFIX, as in --role proposer:order")
+        let grant = role.parse::<Grant>().map_err(|reason| {
+            CliError::usage(reason).hint("use --role ROLE or --role ROLE:PREFIX, e.g. --role proposer:order")
         })?;
         let is_known =
             |role: &String| Role::ALL.iter().any(|known| role.split(':').next() == Some(known.name()));
         if !roles.iter().any(is_known) {
             let known = Role::ALL.map(Role::name).join(", ");
             warn(&format!(
-                "the role {} alone gives no access to the API: the roles of the server are {known}",
+                "the role {} does not grant API access by itself; the built-in roles are {known}",
                 grant.role
             ));
         }
@@ -84,7 +83,7 @@ async fn create(
     let add = AddPrincipal { roles, token_sha256 };
     context.client.add_principal(name, &add).await.map_err(|error| failure(error, name))?;
     if context.client.principals().await.is_ok_and(|list| list.principals.len() == 1) {
-        note("this is the first role: from now on, client certificates without a role can do nothing");
+        note("access control is now enabled: client certificates without a role are denied");
     }
     if !context.output.is_table() {
         return context.output.value(&Created { name, roles: &add.roles, token: token.as_deref() });
@@ -92,20 +91,20 @@ async fn create(
     match token {
         Some(token) => {
             context.output.line(&token)?;
-            note("the token is shown only now: keep it, and give it to the program in QUORATE_TOKEN");
+            note("save this token now; it cannot be shown again. Clients read it from QUORATE_TOKEN");
         }
         None => context
             .output
-            .line(&format!("the certificate of client {name} has the roles {}", add.roles.join(", ")))?,
+            .line(&format!("granted client certificate {name} the roles: {}", add.roles.join(", ")))?,
     }
     Ok(())
 }
 
-/// The failure of `token create`. If the cluster may have registered the token, which was never printed, the hint says to revoke it.
+/// If the cluster may have registered a token that was never printed, the hint says to revoke it.
 fn failure(error: ClientError, name: &str) -> CliError {
     let failure = CliError::from_write(error);
     if matches!(failure.exit, Exit::Unknown | Exit::Applied) {
-        return failure.hint(format!("run `quorate token revoke {name}`, and create the token again"));
+        return failure.hint(format!("run `quorate token revoke {name}` and create the token again"));
     }
     failure
 }
@@ -124,8 +123,7 @@ async fn list(context: &mut Context) -> Result<(), CliError> {
 /// A new token of 256 random bits. Its prefix `quorate_` lets secret scanners recognise a leaked token.
 fn random_token() -> Result<String, CliError> {
     let mut bytes = [0; 32];
-    getrandom::fill(&mut bytes).map_err(|error| {
-        CliError::new(Exit::Error, format!("the operating system returned no random bytes: {error}"))
-    })?;
-    Ok(format!("quorate_{}", to_hex(&bytes)))
+    getrandom::fill(&mut bytes)
+        .map_err(|error| CliError::new(Exit::Error, format!("cannot generate a token: {error}")))?;
+    Ok(format!("quorate_{}", hex::encode(bytes)))
 }

@@ -7,6 +7,7 @@ use quorate_api::outcome::{Outcome, RejectionCode};
 use crate::commands::instance::write::{NEW_KEY_HINT, WriteArgs, print_rejection, report_rejection};
 use crate::context::Context;
 use crate::error::CliError;
+use crate::hints::LIST_MACHINES;
 use crate::options::json_object;
 use crate::output::entry;
 use crate::target;
@@ -18,25 +19,25 @@ pub(crate) struct CreateArgs {
     target: String,
     /// Initial context values as a JSON object; they override the defaults
     #[arg(long = "context", id = "context", value_name = "JSON")]
-    given: Option<String>,
+    initial: Option<String>,
     #[command(flatten)]
     write: WriteArgs,
 }
 
 pub(crate) async fn run(context: &mut Context, args: CreateArgs) -> Result<Exit, CliError> {
-    let CreateArgs { target, given, write } = args;
+    let CreateArgs { target, initial, write } = args;
     let (machine, id) = target::split(&target)?;
     let (key, options) = write.options();
-    let given = given.map(|text| json_object("--context", &text)).transpose()?;
-    let body = CreateInstance { id, context: given };
+    let initial = initial.map(|text| json_object("--context", &text)).transpose()?;
+    let body = CreateInstance { id, context: initial };
     let creation = match context.client.create(&machine, &body, &options).await {
         Ok(creation) => creation,
         Err(error) => {
-            let failure = context.explain(CliError::from_write(error), &machine).await;
+            let failure = CliError::from_write(error);
             if failure.exit != Exit::Unknown {
                 return Err(failure);
             }
-            let hint = format!("look with `quorate list {machine}`, or {}", WriteArgs::advice(&key));
+            let hint = format!("check with `quorate list {machine}`, or {}", WriteArgs::retry_hint(&key));
             return Err(failure.hint(hint));
         }
     };
@@ -60,11 +61,11 @@ pub(crate) async fn run(context: &mut Context, args: CreateArgs) -> Result<Exit,
                 print_rejection(context, rejection)?;
             }
             let hint = match creation.meaning().exit {
-                Exit::NotFound => context.suggest_machine(&machine, &rejection.detail).await,
+                Exit::NotFound => Some(LIST_MACHINES.to_owned()),
                 Exit::Conflict if rejection.code == RejectionCode::IdempotencyConflict => {
                     Some(NEW_KEY_HINT.to_owned())
                 }
-                Exit::Conflict => Some(format!("`quorate get {target}` shows it")),
+                Exit::Conflict => Some(format!("run `quorate get {target}` to see it")),
                 Exit::Ok
                 | Exit::Error
                 | Exit::Usage

@@ -12,13 +12,13 @@ use crate::target;
 
 #[derive(clap::Args, Debug)]
 pub(crate) struct DeleteArgs {
-    /// The instance (MACHINE/ID) or the machine (MACHINE) to delete
+    /// The instance or machine to delete
     #[arg(value_name = "MACHINE[/ID]")]
     target: String,
-    /// Delete the instance in any state; only operators may do this
+    /// Delete the instance even if it is not in a final state (operators only)
     #[arg(long, requires = "reason")]
     force: bool,
-    /// The reason for --force, which goes to the log of the node
+    /// Why --force is needed; written to the node's log
     #[arg(long, value_name = "TEXT", requires = "force")]
     reason: Option<String>,
     #[command(flatten)]
@@ -31,11 +31,9 @@ pub(crate) async fn run(context: &mut Context, args: DeleteArgs) -> Result<Exit,
     let (key, options) = write.options();
     let Some(id) = id else {
         if force {
-            let hint = format!(
-                "name an instance as {machine}/ID, or leave out --force to delete a machine that has no instances"
-            );
+            let hint = format!("use {machine}/ID, or omit --force to delete a machine that has no instances");
             return Err(CliError::usage(format!(
-                "--force deletes only an instance, but `{target}` names a machine"
+                "--force only applies to instances, but `{target}` is a machine"
             ))
             .hint(hint));
         }
@@ -45,12 +43,7 @@ pub(crate) async fn run(context: &mut Context, args: DeleteArgs) -> Result<Exit,
         Some(reason) => context.client.force_delete(&machine, &id, reason, &options).await,
         None => context.client.delete(&machine, &id, &options).await,
     };
-    let deletion = match result {
-        Ok(deletion) => deletion,
-        Err(error) => {
-            return Err(with_key(context.explain(CliError::from_write(error), &machine).await, &key));
-        }
-    };
+    let deletion = result.map_err(|error| with_key(CliError::from_write(error), &key))?;
     if !context.output.is_table() {
         context.output.value(&deletion).map_err(CliError::after_applied)?;
     }
@@ -66,23 +59,19 @@ pub(crate) async fn run(context: &mut Context, args: DeleteArgs) -> Result<Exit,
                 print_rejection(context, rejection)?;
             }
             let hint = (!force && rejection.state.is_some())
-                .then(|| "--force --reason TEXT deletes it in any state".to_owned());
+                .then(|| "use --force --reason TEXT to delete it in any state".to_owned());
             report_rejection(rejection, hint);
         }
     }
     Ok(deletion.meaning().exit)
 }
 
-/// Runs `delete MACHINE`: deletes a machine that has no instances.
 async fn delete_machine(
     context: &mut Context,
     machine: &str,
     options: &WriteOptions,
 ) -> Result<Exit, CliError> {
-    let deletion = match context.client.delete_machine(machine, options).await {
-        Ok(deletion) => deletion,
-        Err(error) => return Err(context.explain(CliError::from_write(error), machine).await),
-    };
+    let deletion = context.client.delete_machine(machine, options).await.map_err(CliError::from_write)?;
     if !context.output.is_table() {
         context.output.value(&deletion).map_err(CliError::after_applied)?;
     }

@@ -1,4 +1,4 @@
-//! The commands for instances: `create`, `get`, `list`, `count` and `history`.
+//! `quorate history`: shows the history of an instance.
 
 use std::cell::Cell;
 
@@ -38,10 +38,11 @@ pub(crate) async fn run(context: &mut Context, args: HistoryArgs) -> Result<Exit
     let request = async |context: &Context, page_len, from| {
         let mut query = HistoryQuery::default().with_limit(page_len);
         query.from = from;
-        let page = match context.client.history(&machine, &id, &query).await {
-            Ok(page) => page,
-            Err(error) => return Err(context.explain(error, &machine).await),
-        };
+        let page = context
+            .client
+            .history(&machine, &id, &query)
+            .await
+            .map_err(|error| CliError::from_read(error, &machine))?;
         if verify {
             key::verify(&page, &invalid);
         }
@@ -57,12 +58,12 @@ pub(crate) async fn run(context: &mut Context, args: HistoryArgs) -> Result<Exit
         row
     };
     if let Some(next) = pages::show(context, limit, from, &head, row, request).await? {
-        note(&format!("there are more; continue with --from {next}"));
+        note(&format!("more records are available; continue with --from {next}"));
     }
     match invalid.get() {
         0 => Ok(Exit::Ok),
-        invalid => Err(CliError::new(Exit::Error, format!("{invalid} signatures are invalid")).hint(
-            "someone has changed the history or the log: compare it with other nodes and with backups",
+        invalid => Err(CliError::new(Exit::Error, format!("invalid signatures: {invalid}")).hint(
+            "the history or the log has been tampered with; compare it with other nodes and with backups",
         )),
     }
 }
@@ -81,7 +82,7 @@ fn history_row(record: &HistoryRecord) -> Vec<String> {
     ]
 }
 
-/// Returns four table cells for a record in an instance's history: outcome (such as "committed"), event, old state and new state.
+/// The outcome, event, old state and new state of a record.
 pub(crate) fn change(what: &HistoryKind) -> [String; 4] {
     match what {
         HistoryKind::Created { to } => ["created".to_owned(), String::new(), String::new(), to.clone()],

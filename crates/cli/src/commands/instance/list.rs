@@ -39,33 +39,12 @@ pub(crate) async fn run(context: &mut Context, args: ListArgs) -> Result<Exit, C
     let request = async |context: &Context, page_len, cursor| {
         let mut page = query.clone().with_limit(page_len);
         page.cursor = cursor;
-        match context.client.list(machine, &page).await {
-            Ok(page) => Ok(page),
-            Err(error) => Err(explain_list(context, error, machine, query.state.as_deref()).await),
-        }
+        context.client.list(machine, &page).await.map_err(|error| CliError::from_read(error, machine))
     };
     if pages::show(context, limit, None, &head, list_row, request).await?.is_some() {
-        note("there are more; a larger --limit shows them");
+        note("more instances are available; raise --limit to see them");
     }
     Ok(Exit::Ok)
-}
-
-/// Converts an error of `list` into a failure, with a spelling hint for an unknown machine or state.
-/// The hint needs another request to the cluster, so it is not looked up after other errors, such as a timeout.
-async fn explain_list(
-    context: &Context,
-    error: quorate_client::ClientError,
-    machine: &str,
-    state: Option<&str>,
-) -> CliError {
-    let failure = context.explain(error, machine).await;
-    if failure.exit != Exit::Usage {
-        return failure;
-    }
-    match context.suggest_name(machine, None, None, state, &failure.message).await {
-        Some(hint) => failure.hint(hint),
-        None => failure,
-    }
 }
 
 fn list_row(row: &InstanceSummary) -> Vec<String> {

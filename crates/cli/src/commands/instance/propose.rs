@@ -1,6 +1,7 @@
-//! The command `propose` sends one proposal and shows its outcome. With `--explain`, it also shows the proposal's path through the cluster.
+//! `quorate propose`: sends one proposal and shows its outcome and, with `--explain`, its path through the cluster.
 
 use std::path::PathBuf;
+use std::time::Duration;
 
 use quorate_api::meaning::Exit;
 use quorate_api::outcome::{Answer, ExplainStep, Outcome, Rejection, RejectionCode, StepKind};
@@ -9,51 +10,56 @@ use quorate_client::random_id;
 
 use crate::commands::auth::key;
 use crate::commands::instance::write::{NEW_KEY_HINT, WriteArgs, print_rejection, report_rejection};
-use crate::context::Context;
+use crate::context::{Context, Vocabulary};
 use crate::error::CliError;
+use crate::hints::LIST_MACHINES;
 use crate::options::json_object;
 use crate::output::entry;
 use crate::output::stderr::note;
 use crate::target::Target;
 
+/// How long to wait for a definition that is only needed for a hint.
+const HINT_TIMEOUT: Duration = Duration::from_secs(1);
+const MAX_LISTED_NAMES: usize = 12;
+
 #[derive(clap::Args, Debug)]
 pub(crate) struct ProposeArgs {
-    /// The instance that receives the proposal, given by its machine name and id
+    /// The instance
     #[arg(value_name = "MACHINE/ID")]
     target: String,
     /// The event to propose
     #[arg(required_unless_present = "to", conflicts_with = "to")]
     event: Option<String>,
-    /// The state to move the instance to; use this flag instead of naming an event
+    /// Propose a target state instead of an event
     #[arg(long, value_name = "STATE")]
     to: Option<String>,
-    /// Force the instance into the state given with --to, even if no transition leads there; only operators may do this
+    /// Move to the --to state even if no transition leads there (operators only)
     #[arg(long, requires = "to", requires = "reason", conflicts_with_all = ["data", "sign"])]
     force: bool,
-    /// The reason for --force, which the history keeps
+    /// Why --force is needed; recorded in the history
     #[arg(long, value_name = "TEXT", requires = "force")]
     reason: Option<String>,
-    /// The data of the event, which the history keeps: a JSON object
+    /// Event data as a JSON object; recorded in the history
     #[arg(long, value_name = "JSON")]
     data: Option<String>,
-    /// Reject the proposal if the instance has another revision
+    /// Reject the proposal unless the instance is at this revision
     #[arg(long, value_name = "N")]
     expect_revision: Option<u64>,
-    /// Reject the proposal unless the instance is currently in STATE
+    /// Reject the proposal unless the instance is in this state
     #[arg(long, value_name = "STATE")]
     expect_state: Option<String>,
     #[command(flatten)]
     write: WriteArgs,
-    /// Sign the proposal with a key file made by `quorate key create`
+    /// Sign the proposal with a key from `quorate key create`
     #[arg(long, value_name = "KEYFILE")]
     sign: Option<PathBuf>,
-    /// The cluster does not apply the signed proposal after this time, in milliseconds since 1970 [default: in 10 minutes]
+    /// Expiry of the signed proposal, in milliseconds since the Unix epoch [default: in 10 minutes]
     #[arg(long, value_name = "MS", requires = "sign")]
     until: Option<u64>,
-    /// Show each step of the proposal with its time
+    /// Show the proposal's steps through the cluster, with timings
     #[arg(long)]
     explain: bool,
-    /// Trace the proposal with OpenTelemetry; give a W3C traceparent to continue a trace, or no value to start a new one
+    /// Trace the proposal with OpenTelemetry, optionally continuing a W3C traceparent
     #[arg(long, value_name = "TRACEPARENT", num_args = 0..=1, require_equals = true, default_missing_value = "")]
     trace: Option<String>,
 }
@@ -65,7 +71,7 @@ pub(crate) async fn run(context: &mut Context, args: ProposeArgs) -> Result<Exit
     let traceparent = args.trace.clone().map(|given| if given.is_empty() { new_trace() } else { given });
     (options.explain, options.traceparent) = (args.explain, traceparent);
     let Target { machine, id } = &target;
-    // A retry of a signed proposal must sign the same expiry time. So the retry hint shows `--until` after the idempotency key.
+    // A retry must sign the same expiry, so the hint includes `--until`.
     let (sent, key) = match &args.sign {
         None => (context.client.propose(machine, id, &propose, &options).await, key),
         Some(file) => {
@@ -75,32 +81,35 @@ pub(crate) async fn run(context: &mut Context, args: ProposeArgs) -> Result<Exit
             (sent, format!("{key} --until {until_ms}"))
         }
     };
-    let answer = match sent {
-        Ok(answer) => answer,
+    let response = match sent {
+        Ok(response) => response,
         Err(error) => {
-            let failure = context.explain(CliError::from_write(error), &target.machine).await;
+            let failure = CliError::from_write(error);
             return Err(if failure.exit == Exit::Unknown {
-                failure.hint(repeat(&target, &key))
+                failure.hint(retry_hint(&target, &key))
             } else {
                 failure
             });
         }
     };
-    let shown =
-        if context.output.is_table() { tell(context, &answer) } else { context.output.value(&answer) };
+    let shown = if context.output.is_table() {
+        print_outcome(context, &response)
+    } else {
+        context.output.value(&response)
+    };
     shown.map_err(CliError::after_applied)?;
-    if let Outcome::Rejected(rejection) = &answer.outcome {
+    if let Outcome::Rejected(rejection) = &response.outcome {
         let hint = if args.sign.is_some() && rejection.code == RejectionCode::IdempotencyConflict {
             Some(
-                "to repeat a signed proposal, give the same --until too; for another one choose a new key"
+                "to retry a signed proposal, pass the same --until; for a new proposal, choose a new key"
                     .to_owned(),
             )
         } else {
-            advice(context, &target, &propose, rejection).await
+            rejection_hint(context, &target, &propose, rejection).await
         };
         report_rejection(rejection, hint);
     }
-    Ok(answer.outcome.meaning().exit)
+    Ok(response.outcome.meaning().exit)
 }
 
 /// The trace context of a new trace. Its id is printed, so that the user can search for it.
@@ -110,10 +119,9 @@ fn new_trace() -> String {
     format!("00-{trace:032x}-{span:016x}-01")
 }
 
-/// Builds the hint for a proposal with an unknown outcome: check the instance, or retry with the same idempotency key.
-fn repeat(target: &Target, key: &str) -> String {
+fn retry_hint(target: &Target, key: &str) -> String {
     let Target { machine, id } = target;
-    format!("look with `quorate get {machine}/{id}`, or {}", WriteArgs::advice(key))
+    format!("check with `quorate get {machine}/{id}`, or {}", WriteArgs::retry_hint(key))
 }
 
 fn body(args: &ProposeArgs) -> Result<Propose, CliError> {
@@ -128,13 +136,13 @@ fn body(args: &ProposeArgs) -> Result<Propose, CliError> {
     })
 }
 
-fn tell(context: &mut Context, answer: &Answer) -> Result<(), CliError> {
-    if let Some(steps) = &answer.explain {
+fn print_outcome(context: &mut Context, response: &Answer) -> Result<(), CliError> {
+    if let Some(steps) = &response.explain {
         let rows = steps.iter().map(step_row).collect();
         context.output.table(&["NODE", "AFTER", "STEP"], rows)?;
         context.output.line("")?;
     }
-    match &answer.outcome {
+    match &response.outcome {
         Outcome::Committed(committed) => {
             let row = vec![
                 "committed".to_owned(),
@@ -164,15 +172,15 @@ fn tell(context: &mut Context, answer: &Answer) -> Result<(), CliError> {
 /// One step of `--explain` as a table row. The time comes from the clock of the step's node; clocks of two nodes are never compared.
 fn step_row(step: &ExplainStep) -> Vec<String> {
     let what = match &step.step {
-        StepKind::Accepted => "accepted from the client".to_owned(),
+        StepKind::Accepted => "received from the client".to_owned(),
         StepKind::Forwarded { leader } => format!("forwarded to the leader, n{leader}"),
         StepKind::Appended { index, term } => format!("appended as entry {}", entry(*term, *index)),
         StepKind::Acknowledged { by } if *by == step.node => {
-            format!("acknowledged by n{by}: on its own disk")
+            format!("persisted on n{by} (local)")
         }
-        StepKind::Acknowledged { by } => format!("acknowledged by n{by}: on its disk"),
-        StepKind::Committed => "committed: a quorum has it".to_owned(),
-        StepKind::Applied => "applied: the machine has decided".to_owned(),
+        StepKind::Acknowledged { by } => format!("persisted on n{by}"),
+        StepKind::Committed => "committed by a quorum".to_owned(),
+        StepKind::Applied => "applied to the state machine".to_owned(),
     };
     vec![format!("n{}", step.node), milliseconds(step.at_us), what]
 }
@@ -183,7 +191,7 @@ fn milliseconds(us: u64) -> String {
 }
 
 /// The hint for a rejected proposal. `None` for the rejection codes that need no hint.
-async fn advice(
+async fn rejection_hint(
     context: &Context,
     target: &Target,
     propose: &Propose,
@@ -192,15 +200,13 @@ async fn advice(
     let Target { machine, id } = target;
     let code = rejection.code;
     if code == RejectionCode::MachineNotFound {
-        context.suggest_machine(machine, &rejection.detail).await
+        Some(LIST_MACHINES.to_owned())
     } else if code == RejectionCode::InstanceNotFound {
-        Some(format!("`quorate create {machine}/{id}` creates it"))
+        Some(format!("create it with `quorate create {machine}/{id}`"))
     } else if code == RejectionCode::UnknownEvent || code == RejectionCode::NoTransition {
-        let (event, state) = (propose.event.as_deref(), propose.to.as_deref());
-        let similar = context.suggest_name(machine, rejection.version, event, state, &rejection.detail).await;
-        similar.or_else(|| allowed(rejection))
+        known_names(context, machine, propose, rejection).await.or_else(|| allowed(rejection))
     } else if code == RejectionCode::Conflict {
-        Some(format!("`quorate get {machine}/{id}` shows the present state"))
+        Some(format!("run `quorate get {machine}/{id}` to see the current state"))
     } else if code == RejectionCode::IdempotencyConflict {
         Some(NEW_KEY_HINT.to_owned())
     } else {
@@ -208,10 +214,27 @@ async fn advice(
     }
 }
 
+/// If the proposal names an event or state that the instance's version of the machine lacks, lists those that it has.
+async fn known_names(
+    context: &Context,
+    machine: &str,
+    propose: &Propose,
+    rejection: &Rejection,
+) -> Option<String> {
+    let definition = tokio::time::timeout(HINT_TIMEOUT, context.definition(machine, rejection.version));
+    let Vocabulary { states, events } = Vocabulary::of(&definition.await.ok()?.ok()?);
+    let (kind, name, known) = match &propose.event {
+        Some(event) => ("events", event, events),
+        None => ("states", propose.to.as_ref()?, states),
+    };
+    let listed = &known[..known.len().min(MAX_LISTED_NAMES)];
+    (!listed.is_empty() && !known.contains(name)).then(|| format!("known {kind}: {}", listed.join(", ")))
+}
+
 fn allowed(rejection: &Rejection) -> Option<String> {
     let state = rejection.state.as_ref()?;
     match rejection.allowed.as_deref()? {
-        [] => Some(format!("no event leads out of {state}")),
-        allowed => Some(format!("{state} takes: {}", allowed.join(", "))),
+        [] => Some(format!("{state} allows no events")),
+        allowed => Some(format!("allowed events: {}", allowed.join(", "))),
     }
 }

@@ -1,4 +1,4 @@
-//! The commands `take`, `transact` and `delete`.
+//! `quorate take`: claims the oldest instance in a state by proposing an event to it.
 
 use std::time::Duration;
 
@@ -13,20 +13,20 @@ use crate::output::stderr::note;
 
 #[derive(clap::Args, Debug)]
 pub(crate) struct TakeArgs {
-    /// The name of the state machine
+    /// The machine name
     machine: String,
-    /// The state from which to take an instance
+    /// The state to take an instance from
     #[arg(long)]
     state: String,
-    /// The event to propose to the instance
+    /// The event to propose
     event: String,
-    /// Take an instance only if it meets this condition, for example 'ctx.region == "eu"'
+    /// Only take an instance that matches this condition, e.g. 'ctx.region == "eu"'
     #[arg(long = "where", value_name = "CONDITION")]
     condition: Option<String>,
-    /// The data of the event: a JSON object
+    /// Event data as a JSON object
     #[arg(long, value_name = "JSON")]
     data: Option<String>,
-    /// If no instance is available to take, wait up to this long for one (such as 30s)
+    /// Wait up to this long for an instance, e.g. 30s
     #[arg(long, value_name = "DURATION", value_parser = duration)]
     wait: Option<Duration>,
     #[command(flatten)]
@@ -38,12 +38,11 @@ pub(crate) async fn run(context: &mut Context, args: TakeArgs) -> Result<Exit, C
     let data = data.as_deref().map(|text| json_object("--data", text)).transpose()?;
     let (key, options) = write.options();
     let take = Take { state, event, condition, data };
-    let outcome = match context.client.take(&machine, &take, wait.unwrap_or_default(), &options).await {
-        Ok(outcome) => outcome,
-        Err(error) => {
-            return Err(with_key(context.explain(CliError::from_write(error), &machine).await, &key));
-        }
-    };
+    let outcome = context
+        .client
+        .take(&machine, &take, wait.unwrap_or_default(), &options)
+        .await
+        .map_err(|error| with_key(CliError::from_write(error), &key))?;
     if !context.output.is_table() {
         context.output.value(&outcome).map_err(CliError::after_applied)?;
     }
@@ -60,7 +59,7 @@ pub(crate) async fn run(context: &mut Context, args: TakeArgs) -> Result<Exit, C
             shown.map_err(CliError::after_applied)?;
         }
         TakeOutcome::Taken(_) => {}
-        TakeOutcome::None { .. } => note(&format!("no instance in state {} can take this event", take.state)),
+        TakeOutcome::None { .. } => note(&format!("no instance in state {} accepts this event", take.state)),
         TakeOutcome::Rejected(rejection) => report_rejection(rejection, None),
     }
     Ok(outcome.meaning().exit)

@@ -13,7 +13,7 @@ use crate::error::CliError;
 
 #[derive(clap::Args, Debug)]
 pub(crate) struct TransactArgs {
-    /// A JSON file: {"steps": [{"machine": "job", "id": "1", "event": "start"}, ...]}; `-` is stdin
+    /// A JSON file, or - for stdin: {"steps": [{"machine": "job", "id": "1", "event": "start"}, ...]}
     file: PathBuf,
     #[command(flatten)]
     write: WriteArgs,
@@ -28,13 +28,14 @@ pub(crate) async fn run(context: &mut Context, args: TransactArgs) -> Result<Exi
     let text = text.map_err(|error| CliError::usage(format!("cannot read {}: {error}", file.display())))?;
     let transaction: Transaction = serde_json::from_str(&text).map_err(|error| {
         CliError::usage(format!("{} is not a valid transaction: {error}", file.display()))
-            .hint(r#"write {"steps":[{"machine":"job","id":"1","event":"start"}]}"#)
+            .hint(r#"for example: {"steps":[{"machine":"job","id":"1","event":"start"}]}"#)
     })?;
     let (key, options) = write.options();
-    let outcome = match context.client.transact(&transaction, &options).await {
-        Ok(outcome) => outcome,
-        Err(error) => return Err(with_key(CliError::from_write(error), &key)),
-    };
+    let outcome = context
+        .client
+        .transact(&transaction, &options)
+        .await
+        .map_err(|error| with_key(CliError::from_write(error), &key))?;
     if !context.output.is_table() {
         context.output.value(&outcome).map_err(CliError::after_applied)?;
     }
@@ -49,7 +50,7 @@ pub(crate) async fn run(context: &mut Context, args: TransactArgs) -> Result<Exi
             let place = step.and_then(|step| usize::try_from(step).ok());
             let failed = place.and_then(|place| Some((place + 1, transaction.steps.get(place)?)));
             let hint = failed.map(|(number, Mutation { machine, id, .. })| {
-                format!("step {number}, {machine}/{id}, was not possible, so nothing has happened")
+                format!("step {number} ({machine}/{id}) was rejected, so no step was applied")
             });
             report_rejection(rejection, hint);
         }

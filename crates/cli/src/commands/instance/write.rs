@@ -12,16 +12,16 @@ use crate::error::CliError;
 use crate::options::duration;
 use crate::output::entry;
 
-/// Flags that make it safe to repeat a command by hand.
+/// Flags that all writes accept.
 #[derive(clap::Args, Debug)]
 pub(crate) struct WriteArgs {
-    /// Apply the command only once, even if you repeat it with the same key; each time you get the first answer
+    /// Idempotency key: repeating the command with the same key returns the first result
     #[arg(long, value_parser = key)]
     key: Option<String>,
-    /// The time since you first sent this command with the same key, as in 5m
+    /// Time since the first attempt with this key, e.g. 5m
     #[arg(long, value_name = "DURATION", requires = "key", value_parser = duration)]
     age: Option<Duration>,
-    /// The user on whose behalf you send the command; the history records this name
+    /// The user you are acting for, recorded in the history
     #[arg(long, value_name = "NAME")]
     actor: Option<String>,
 }
@@ -31,7 +31,7 @@ fn key(text: &str) -> Result<String, String> {
 }
 
 impl WriteArgs {
-    /// Returns the idempotency key of this command, and write options that use the key as their request id. The key is random if the user gave no `--key`.
+    /// Returns the idempotency key, which is random without `--key`, and the write options.
     pub(crate) fn options(&self) -> (String, WriteOptions) {
         let key = self.key.clone().unwrap_or_else(|| format!("{:032x}", random_id()));
         let mut options = WriteOptions::default()
@@ -41,21 +41,21 @@ impl WriteArgs {
         (key, options)
     }
 
-    /// Returns the hint that tells the user how to retry safely when a command's outcome is unknown.
-    pub(crate) fn advice(key: &str) -> String {
-        format!("repeat the same command with --key {key}, and with --age if you sent it more than 30 s ago")
+    /// How to retry safely after an unknown outcome.
+    pub(crate) fn retry_hint(key: &str) -> String {
+        format!("retry with --key {key}, adding --age if more than 30 s have passed")
     }
 }
 
 /// If the outcome of a write is unknown, tells the user how to repeat it safely.
 pub(crate) fn with_key(failure: CliError, key: &str) -> CliError {
-    if failure.exit == Exit::Unknown { failure.hint(WriteArgs::advice(key)) } else { failure }
+    if failure.exit == Exit::Unknown { failure.hint(WriteArgs::retry_hint(key)) } else { failure }
 }
 
 /// The hint for an idempotency key that was already used for a different request.
-pub(crate) const NEW_KEY_HINT: &str = "another request was sent with this key: choose a new key";
+pub(crate) const NEW_KEY_HINT: &str = "this key was used for a different request; choose a new key";
 
-/// Writes a rejection as a table to stdout: it is a result and not an error.
+/// Prints a rejection to stdout, because it is a result rather than an error.
 pub(crate) fn print_rejection(context: &mut Context, rejection: &Rejection) -> Result<(), CliError> {
     let row = vec![
         "rejected".to_owned(),

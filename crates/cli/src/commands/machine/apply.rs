@@ -26,8 +26,8 @@ pub(crate) async fn run(context: &mut Context, args: ApplyArgs) -> Result<Exit, 
     sources.iter().for_each(DefinitionFile::print_diagnostics);
     let definitions = sources.iter().map(|source| source.checked.definition.clone());
     let Some(definitions) = definitions.collect::<Option<Vec<Arc<Definition>>>>() else {
-        return Err(CliError::new(Exit::Error, "nothing was applied: a definition has errors")
-            .hint("`quorate check FILE` checks without a cluster"));
+        return Err(CliError::new(Exit::Error, "a definition is invalid; nothing was applied")
+            .hint("use `quorate check FILE` to validate definitions without a cluster"));
     };
     let mut all = Vec::new();
     for (source, definition) in sources.into_iter().zip(definitions) {
@@ -35,11 +35,11 @@ pub(crate) async fn run(context: &mut Context, args: ApplyArgs) -> Result<Exit, 
             Format::Toml => DefinitionFormat::Toml,
             Format::Json => DefinitionFormat::Json,
         };
-        let applied =
-            context.client.apply(definition.name(), format, source.text).await.map_err(|error| {
-                let failure = CliError::from_write(error);
-                CliError { message: format!("{}: {}", source.path.display(), failure.message), ..failure }
-            })?;
+        let applied = context
+            .client
+            .apply(definition.name(), format, source.text)
+            .await
+            .map_err(|error| CliError::from_write(error).context(source.path.display()))?;
         // With `jsonl`, print each result at once, so that the user sees the applied definitions even if a later file is refused.
         if context.output.format == OutputFormat::Jsonl {
             context.output.value(&applied)?;

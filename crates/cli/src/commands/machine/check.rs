@@ -1,4 +1,4 @@
-//! The commands for definitions: `apply`, `machines`, `machine` and `check`.
+//! `quorate check`: validates definitions without a cluster. Diagnostics go to stderr, and one row per file to stdout.
 
 use std::path::{Path, PathBuf};
 
@@ -15,16 +15,16 @@ use crate::output::{Output, OutputFormat};
 
 #[derive(clap::Args, Debug)]
 pub(crate) struct CheckArgs {
-    /// The files with the machine definitions to check, in TOML or JSON
+    /// Definition files, in TOML or JSON
     #[arg(required = true)]
     files: Vec<PathBuf>,
     /// Treat warnings as errors
     #[arg(long)]
     strict: bool,
-    /// Play events on a new instance and show each step, as in 'pay {"amount":30}, +30m, ann: ship'; +30m lets time pass, and ann is the caller
+    /// Simulate a new instance, e.g. 'pay {"amount":30}, +30m, ann: ship' (+30m advances the clock; ann is the actor)
     #[arg(long, value_name = "STEPS")]
     run: Option<String>,
-    /// The initial context of the instance that --run creates: a JSON object
+    /// Initial context for --run, as a JSON object
     #[arg(long, value_name = "JSON", requires = "run")]
     context: Option<String>,
 }
@@ -40,7 +40,7 @@ struct CheckReport {
     version: Option<u64>,
     #[serde(skip_serializing_if = "Option::is_none")]
     hash: Option<String>,
-    /// The reason why the file was not read.
+    /// Why the file could not be read.
     #[serde(skip_serializing_if = "Option::is_none")]
     error: Option<String>,
     errors: Vec<quorate_api::definition::DefinitionError>,
@@ -53,17 +53,16 @@ pub(crate) fn run(output: &mut Output, args: CheckArgs) -> Result<Exit, CliError
         return check_and_simulate(output, &files, context, &steps);
     }
     let mut reports = Vec::new();
-    let mut unread = None;
+    let mut unreadable = None;
     for path in &files {
         let mut source = match DefinitionFile::read(path) {
             Ok(source) => source,
-            // Report the unreadable file, and continue with the other files.
             Err(failure) => {
                 failure.report();
-                reports.push(CheckReport::unread(path, &failure));
+                reports.push(CheckReport::unreadable(path, &failure));
                 // If several files fail, `Exit::Usage` takes priority: it tells scripts that repeating the command cannot help.
-                if unread != Some(Exit::Usage) {
-                    unread = Some(failure.exit);
+                if unreadable != Some(Exit::Usage) {
+                    unreadable = Some(failure.exit);
                 }
                 continue;
             }
@@ -86,20 +85,19 @@ pub(crate) fn run(output: &mut Output, args: CheckArgs) -> Result<Exit, CliError
         }
     }
     if reports.len() > 1 && !all_ok {
-        let wrong = reports.iter().filter(|report| !report.ok).count();
-        note(&format!("{wrong} of {} files are not ok", reports.len()));
+        let invalid = reports.iter().filter(|report| !report.ok).count();
+        note(&format!("{invalid} of {} files failed the check", reports.len()));
     }
-    Ok(if all_ok { Exit::Ok } else { unread.unwrap_or(Exit::Error) })
+    Ok(if all_ok { Exit::Ok } else { unreadable.unwrap_or(Exit::Error) })
 }
 
-/// Runs `check FILE --run STEPS`: checks one definition, then applies the steps to a new instance without a cluster.
 fn check_and_simulate(
     output: &mut Output,
     files: &[PathBuf],
     context: Option<String>,
     steps: &str,
 ) -> Result<Exit, CliError> {
-    let [file] = files else { return Err(CliError::usage("--run needs exactly one file")) };
+    let [file] = files else { return Err(CliError::usage("--run requires exactly one file")) };
     if let Some(context) = &context {
         json_object("--context", context)?;
     }
@@ -107,7 +105,7 @@ fn check_and_simulate(
     source.print_diagnostics();
     match &source.checked.definition {
         Some(definition) => simulate::run(output, definition, context, steps),
-        None => Err(CliError::new(Exit::Error, "the definition has errors")),
+        None => Err(CliError::new(Exit::Error, "the definition is invalid")),
     }
 }
 
@@ -128,7 +126,7 @@ impl CheckReport {
         }
     }
 
-    fn unread(path: &Path, failure: &CliError) -> CheckReport {
+    fn unreadable(path: &Path, failure: &CliError) -> CheckReport {
         CheckReport {
             file: path.to_string_lossy().into_owned(),
             ok: false,
@@ -146,8 +144,8 @@ impl CheckReport {
             self.file.clone(),
             match (self.ok, &self.error) {
                 (true, _) => "ok",
-                (false, None) => "refused",
-                (false, Some(_)) => "unread",
+                (false, None) => "invalid",
+                (false, Some(_)) => "unreadable",
             }
             .to_owned(),
             self.machine.clone().unwrap_or_default(),

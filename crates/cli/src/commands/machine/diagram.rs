@@ -22,7 +22,6 @@ pub(crate) struct DiagramArgs {
     format: DiagramFormat,
 }
 
-/// The output formats of the `diagram` command, which draws a state machine.
 #[derive(Copy, Clone, PartialEq, Eq, Debug, clap::ValueEnum)]
 pub(crate) enum DiagramFormat {
     /// Plain text, for the terminal
@@ -45,15 +44,15 @@ pub(crate) async fn run(
         DiagramFormat::Mermaid => (quorate_client::DiagramFormat::Mermaid, diagram::mermaid),
     };
     if Format::of_file_name(source).is_none() {
-        quorate_machine::check_name(source).map_err(|why| {
-            CliError::usage(format!("`{source}` is neither a .toml or .json file nor a machine: {why}"))
+        quorate_machine::check_name(source).map_err(|reason| {
+            CliError::usage(format!("`{source}` is neither a .toml or .json file nor a machine: {reason}"))
         })?;
         return print_diagram(&mut Context::new(global)?, source, None, name).await;
     }
     let file = DefinitionFile::read(Path::new(source))?;
     file.print_diagnostics();
     let Some(definition) = &file.checked.definition else {
-        return Err(CliError::new(Exit::Error, "the definition has errors"));
+        return Err(CliError::new(Exit::Error, "the definition is invalid"));
     };
     output.line(draw(definition, &Counts::new()).trim_end())?;
     Ok(Exit::Ok)
@@ -71,7 +70,7 @@ pub(super) async fn print_diagram(
     };
     match result {
         Ok(print_diagram) => context.output.line(print_diagram.trim_end())?,
-        Err(error) => return Err(context.explain(error, name).await),
+        Err(error) => return Err(CliError::from_read(error, name)),
     }
     Ok(Exit::Ok)
 }

@@ -8,7 +8,7 @@ use quorate_machine::{Format, MAX_SOURCE_BYTES};
 use crate::error::CliError;
 use crate::output::stderr::note;
 
-/// The file of a definition and the result of its check.
+/// A definition file with its diagnostics.
 pub(super) struct DefinitionFile {
     pub(super) path: PathBuf,
     pub(super) text: String,
@@ -24,7 +24,7 @@ impl DefinitionFile {
         };
         let length = fs::metadata(path).map_err(|error| CliError::file(path, "read", &error))?.len();
         if length > MAX_SOURCE_BYTES as u64 {
-            let what = format!("{name} has {length} bytes; a definition has at most {MAX_SOURCE_BYTES}");
+            let what = format!("{name} is too large: {length} bytes (maximum {MAX_SOURCE_BYTES})");
             return Err(CliError::usage(what));
         }
         let bytes = fs::read(path).map_err(|error| CliError::file(path, "read", &error))?;

@@ -1,4 +1,4 @@
-//! `migrate MACHINE`: moves the instances of older versions to the newest version, batch by batch.
+//! `quorate migrate`: moves instances to the latest version of their machine, in batches.
 
 use quorate_api::meaning::Exit;
 use quorate_api::migration::{MigrationPlan, MigrationRow};
@@ -20,18 +20,16 @@ pub(crate) struct MigrateArgs {
 
 pub(crate) async fn run(context: &mut Context, args: MigrateArgs) -> Result<Exit, CliError> {
     let (machine, dry_run) = (args.machine.as_str(), args.dry_run);
-    let plan = match context.client.migration(machine).await {
-        Ok(plan) => plan,
-        Err(error) => return Err(context.explain(error, machine).await),
-    };
+    let plan =
+        context.client.migration(machine).await.map_err(|error| CliError::from_read(error, machine))?;
     let is_blocked = plan.rows.iter().any(|row| row.to.is_none());
     if dry_run || is_blocked {
         show(context, &plan)?;
     }
     if is_blocked {
-        let what = "nothing was moved: some instances cannot be migrated to the newest version";
+        let what = "some instances have no target state in the latest version; nothing was migrated";
         return Err(CliError::new(Exit::Error, what)
-            .hint("apply a new version with a `migrate` section for them: docs/machines.md shows how"));
+            .hint("apply a new version with a `migrate` section for them (see docs/machines.md)"));
     }
     if dry_run {
         let is_complete = plan.rows.iter().all(|row| row.error.is_none());
@@ -57,22 +55,20 @@ pub(crate) async fn run(context: &mut Context, args: MigrateArgs) -> Result<Exit
                             CliError::from(error).message
                         ),
                     ),
-                    false => context.explain(CliError::from_write(error), machine).await,
+                    false => CliError::from_write(error),
                 };
-                return Err(
-                    failure.hint("run the same command again: it continues with the remaining instances")
-                );
+                return Err(failure.hint("run the command again to migrate the remaining instances"));
             }
         };
         (moved, failed) = (moved + batch.moved, failed + batch.failed);
         if let Some(failure) = &batch.failure {
-            note(&format!("{machine}/{} stays in its version: {}", failure.id, failure.rejection.detail));
+            note(&format!("{machine}/{} was not migrated: {}", failure.id, failure.rejection.detail));
         }
         cursor = batch.cursor;
         if cursor.is_none() {
             break;
         }
-        note(&format!("{} of {} instances moved", number(moved), number(all)));
+        note(&format!("migrated {} of {} instances", number(moved), number(all)));
     }
     if !context.output.is_table() {
         let result = serde_json::json!({
@@ -91,7 +87,7 @@ fn show(context: &mut Context, plan: &MigrationPlan) -> Result<(), CliError> {
         return context.output.value(plan);
     }
     if plan.rows.is_empty() {
-        note(&format!("all instances of {} have version {}", plan.machine, plan.version));
+        note(&format!("all instances of {} are at version {}", plan.machine, plan.version));
         return Ok(());
     }
     let row = |row: &MigrationRow| {

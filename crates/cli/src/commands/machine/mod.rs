@@ -50,7 +50,7 @@ async fn list(context: &mut Context, limit: Option<u64>) -> Result<Exit, CliErro
         Ok(context.client.machines(&page).await?)
     };
     if pages::show(context, limit, None, &head, machine_row, request).await?.is_some() {
-        note("there are more; a larger --limit shows them");
+        note("more machines are available; raise --limit to see them");
     }
     Ok(Exit::Ok)
 }
@@ -66,18 +66,18 @@ fn machine_row(machine: &MachineSummary) -> Vec<String> {
 }
 
 async fn show(context: &mut Context, name: &str, version: Option<u64>) -> Result<Exit, CliError> {
-    quorate_machine::check_name(name).map_err(|why| CliError::usage(format!("`{name}`: {why}")))?;
+    quorate_machine::check_name(name).map_err(|reason| CliError::usage(format!("`{name}`: {reason}")))?;
     if context.output.is_table() {
         return print_diagram(context, name, version, DiagramFormat::Text).await;
     }
     match context.definition(name, version).await {
         Ok(definition) => context.output.value(&definition)?,
-        Err(error) => return Err(context.explain(error, name).await),
+        Err(error) => return Err(CliError::from_read(error, name)),
     }
     Ok(Exit::Ok)
 }
 
-/// The first digits of a hash, which are enough for people.
+/// Abbreviates a hash.
 fn short(hash: &str) -> String {
     hash.get(..12).unwrap_or(hash).to_owned()
 }

@@ -1,4 +1,4 @@
-//! `check FILE --run STEPS`: plays events on a new instance, without a cluster.
+//! `quorate check --run`: simulates one instance without a cluster.
 
 use quorate::{Context, EntryId, Index, StateMachine, Term};
 use quorate_api::meaning::Exit;
@@ -11,7 +11,7 @@ use crate::options::json_object;
 use crate::output::{Output, OutputFormat};
 
 /// The id of the temporary instance that `check --run` creates.
-const ID: &str = "rehearsal";
+const ID: &str = "simulated";
 
 /// A row of the output of `check --run`: a step and the instance after it. `state` is `None` if the instance does not exist.
 #[derive(Serialize)]
@@ -23,7 +23,7 @@ struct StepResult {
     context: Option<Map<String, Value>>,
 }
 
-/// The state machine on which `check --run` plays its steps, with one instance and a simulated clock.
+/// A local state machine with one instance and a simulated clock.
 struct Simulation<'a> {
     registry: Registry,
     machine: &'a str,
@@ -59,7 +59,7 @@ pub(super) fn run(
         if let Some(later) = step.strip_prefix('+') {
             let later = humantime::parse_duration(later).map_err(|error| {
                 CliError::usage(format!("--run: {step:?} is not a valid duration: {error}"))
-                    .hint("write it as in +30m")
+                    .hint("for example: +30m")
             })?;
             simulation.wait(step, u64::try_from(later.as_millis()).unwrap_or(u64::MAX), &mut rows);
             continue;
@@ -179,6 +179,5 @@ fn split(steps: &str) -> Vec<&str> {
     all
 }
 
-/// A step that advances the clock (`+30m`) stops firing timeouts when the output has more rows than this.
-/// Without the limit, two states whose timeouts lead to each other could produce almost endless output.
+/// Bounds the output when the timeouts of two states lead to each other.
 const MAX_ROWS: usize = 1_000;

@@ -1,7 +1,6 @@
-//! `server --join` asks a member of a running cluster to add this node. This happens once; later the node knows its cluster from its data.
+//! `quorate server --join`: asks a member of a running cluster to add this node. Later starts find the cluster in the data directory.
 //!
-//! The process may die after the cluster has added the node and before the node has any data. So the command first writes the node's address to the file
-//! JOINING in the data directory. When the same command runs again, it finds the member with this address in the cluster.
+//! The process may die after the cluster has added the node but before the node has any data. So the node first writes its address to the marker file `JOINING`, and the next run looks for the member with that address.
 
 use std::fs::{DirBuilder, File};
 use std::io::Write;
@@ -32,18 +31,16 @@ pub(crate) async fn join(config: &mut ServerConfig) -> Result<Listeners, CliErro
     if config.joined().map_err(|error| CliError::new(Exit::Error, error.to_string()))?.is_some() {
         // The join is complete, so remove the marker file `JOINING`. A failure to remove it does no harm.
         let _ = std::fs::remove_file(marker);
-        note(
-            "this node is a member of its cluster already: --join only helps it to find members that have moved",
-        );
+        note("this node is already a member; --join is only used to find members that have moved");
         return Ok(Listeners::default());
     }
-    let asked_before = std::fs::read_to_string(&marker).ok();
-    let listener = bind(&config.listen.peer, asked_before.as_deref())?;
+    let previous_address = std::fs::read_to_string(&marker).ok();
+    let listener = bind(&config.listen.peer, previous_address.as_deref())?;
     let address = listener.local_addr();
     let address = address.map_err(|error| CliError::new(Exit::Error, error.to_string()))?;
-    let told = config.advertised_peer(address).ok_or_else(|| {
-        CliError::usage(format!("the other nodes cannot connect to {address}"))
-            .hint("give the address that they can use with --advertise-peer HOST:PORT, or listen on one with --listen-peer HOST:PORT")
+    let advertised = config.advertised_peer(address).ok_or_else(|| {
+        CliError::usage(format!("other nodes cannot connect to {address}"))
+            .hint("pass a reachable address with --advertise-peer HOST:PORT or --listen-peer HOST:PORT")
     })?;
     // The join request uses the node's own certificate as its TLS client certificate.
     let tls = config.tls.certs.as_deref().map(Tls::open).transpose()?.map(|tls| tls.api_client());
@@ -55,16 +52,14 @@ pub(crate) async fn join(config: &mut ServerConfig) -> Result<Listeners, CliErro
         .into_iter()
         .any(|setting| setting.key == "node.id" && setting.origin != Origin::Default);
     let id = named.then_some(config.node.id);
-    if let Some(MemberAdded { id, cluster }) = existing_member(&client, &told, id).await? {
-        note(&format!(
-            "node {id} of cluster {cluster}, reached at {told}: a member already, so it only gets its data"
-        ));
-        write_marker(&marker, &told).map_err(|error| unwritable(config, &error))?;
+    if let Some(MemberAdded { id, cluster }) = existing_member(&client, &advertised, id).await? {
+        note(&format!("rejoining as node {id} of cluster {cluster}, peer address {advertised}"));
+        write_marker(&marker, &advertised).map_err(|error| unwritable(config, &error))?;
         config.join_as(id, &cluster).map_err(|error| CliError::new(Exit::Error, error.to_string()))?;
         return Ok(Listeners { peer: Some(listener), api: None });
     }
     let understood = Level::supported_with(quorate_machine::MAX_FEATURE_LEVEL);
-    let peer = told.clone();
+    let peer = advertised.clone();
     let add = AddMember {
         id,
         peer,
@@ -75,17 +70,17 @@ pub(crate) async fn join(config: &mut ServerConfig) -> Result<Listeners, CliErro
     };
     write_marker(&marker, &add.peer).map_err(|error| unwritable(config, &error))?;
     let added = match client.add_member(&add).await {
-        Err(error) if error.applied() == WasApplied::Unknown => found_added(&client, add, error).await?,
+        Err(error) if error.applied() == WasApplied::Unknown => confirm_join(&client, add, error).await?,
         Err(error @ ClientError::Refused { .. }) => {
             // The join was refused, so remove the marker file `JOINING` if this run created it.
-            if asked_before.is_none() {
+            if previous_address.is_none() {
                 let _ = std::fs::remove_file(&marker);
             }
             return Err(error.into());
         }
-        told => told?,
+        result => result?,
     };
-    note(&format!("node {} of cluster {}, reached at {told}", added.id, added.cluster));
+    note(&format!("joined as node {} of cluster {}, peer address {advertised}", added.id, added.cluster));
     config
         .join_as(added.id, &added.cluster)
         .map_err(|error| CliError::new(Exit::Error, error.to_string()))?;
@@ -117,12 +112,12 @@ fn refuse_unfinished(config: &mut ServerConfig, marker: &Path) -> Result<(), Cli
 
 /// Binds the socket on which this node listens for peers.
 ///
-/// `asked_before` is the address that this node used in an earlier, interrupted attempt to join. The cluster may have registered that address. So if
+/// `previous_address` is the address that this node used in an earlier, interrupted attempt to join. The cluster may have registered that address. So if
 /// `address` has port 0 (any port), the earlier port is tried first.
-fn bind(address: &str, asked_before: Option<&str>) -> Result<TcpListener, CliError> {
+fn bind(address: &str, previous_address: Option<&str>) -> Result<TcpListener, CliError> {
     let port_of = |address: &str| address.rsplit_once(':').map(|(_, port)| port.to_owned());
     if let Some((host, "0")) = address.rsplit_once(':')
-        && let Some(port) = asked_before.and_then(port_of)
+        && let Some(port) = previous_address.and_then(port_of)
         && let Ok(listener) = bind_listener(&format!("{host}:{port}"))
     {
         return Ok(listener);
@@ -150,8 +145,7 @@ async fn member_at(client: &Client, peer: &str) -> Result<Option<u64>, ClientErr
     Ok(all.find(|(_, known)| known.as_deref() == Some(peer)).map(|(id, _)| id))
 }
 
-/// The member that this node is already: it has the address `peer` and, if given, the id `id`, and does not answer. Either `cluster add` or an
-/// interrupted join has added it, or it has lost its disk. This needs no leader, because the cluster may need this node to elect one.
+/// Finds this node among the unresponsive members, by address and optionally id. It is there after `cluster add`, an interrupted join or a lost disk. This works without a leader, because the cluster may need this node to elect one.
 async fn existing_member(
     client: &Client,
     peer: &str,
@@ -159,8 +153,8 @@ async fn existing_member(
 ) -> Result<Option<MemberAdded>, CliError> {
     let status = status_when_up(client).await?;
     if let Some(running) = status.members.iter().find(|member| member.peer.as_deref() == Some(peer)) {
-        let what = format!("node {} has the address {peer}, and is running", running.id);
-        return Err(CliError::usage(what).hint("give this node another address with --advertise-peer"));
+        let what = format!("the address {peer} belongs to node {}, which is running", running.id);
+        return Err(CliError::usage(what).hint("choose another address with --advertise-peer"));
     }
     let mut silent = status.failed.iter().filter(|member| id.is_none_or(|id| id == member.id));
     let found = silent.find(|member| member.peer.as_deref() == Some(peer));
@@ -169,18 +163,18 @@ async fn existing_member(
 
 /// The status of the cluster. Waits while the member in `--join` is down, because nodes may start in any order.
 async fn status_when_up(client: &Client) -> Result<ClusterStatus, ClientError> {
-    // Other failures, such as a rejected certificate, do not pass by waiting.
+    // Waiting does not fix other errors, such as a rejected certificate.
     let is_down = |error: &ClientError| {
         let is_silent = |kind: &AttemptErrorKind| {
             matches!(kind, AttemptErrorKind::ConnectionRefused | AttemptErrorKind::TimedOut(_))
         };
         matches!(error, ClientError::NotAccepted { failures, .. } if failures.iter().all(|failure| is_silent(&failure.kind)))
     };
-    let mut is_told = false;
+    let mut reported = false;
     loop {
         match client.cluster().await {
             Err(error) if is_down(&error) => {
-                if !std::mem::replace(&mut is_told, true) {
+                if !std::mem::replace(&mut reported, true) {
                     note(&format!("waiting for the member in --join: {error}"));
                 }
                 tokio::time::sleep(POLL_INTERVAL).await;
@@ -197,16 +191,13 @@ fn unwritable(config: &ServerConfig, error: &std::io::Error) -> CliError {
     )
 }
 
-/// Recovers from a join request whose answer was lost. Polls the cluster for a member with this node's address.
-/// If one appears, repeats the join request with that member's id to get the answer. Otherwise returns the error `lost`.
-async fn found_added(
+/// Recovers from a lost response: polls for a member with this node's address, and repeats the request with that member's id. Returns `lost` if none appears.
+async fn confirm_join(
     client: &Client,
     mut add: AddMember,
     lost: ClientError,
 ) -> Result<MemberAdded, ClientError> {
-    note(&format!(
-        "it is unknown whether the cluster has added this node ({lost}): looking for it among the members"
-    ));
+    note(&format!("the join request may have been applied ({lost}); checking the member list"));
     let begin = Instant::now();
     loop {
         if let Some(id) = member_at(client, &add.peer).await? {
@@ -222,8 +213,6 @@ async fn found_added(
 
 /// The name of the marker file for an unfinished join. The file contains the peer address that the node announced to the cluster.
 const MARKER_FILE: &str = "JOINING";
-/// How long to wait for this node to appear as a member if the answer to its join request was lost.
-/// It exceeds the leader's timeout for that request.
+/// How long to look for this node after a lost response; longer than the leader's own timeout.
 const JOIN_CONFIRM_TIMEOUT: Duration = Duration::from_secs(12);
-/// The pause between two reads of the cluster's member list, while this node waits to appear in that list.
 const POLL_INTERVAL: Duration = Duration::from_millis(200);

@@ -1,4 +1,4 @@
-//! `log inspect` shows the log of a node. It only reads. The node should be stopped, because the end of a log looks torn while the node writes to it.
+//! `quorate log inspect`: shows a node's log without modifying it. The node should be stopped, or the tail of its log may look torn.
 
 use std::path::{Path, PathBuf};
 
@@ -14,11 +14,11 @@ use crate::output::{Output, OutputFormat, number, pluralize};
 
 #[derive(clap::Subcommand, Debug)]
 pub(crate) enum LogCommand {
-    /// Show the segments, snapshots and hard state in the data directory of a stopped node
+    /// Show the segments, snapshots and hard state of a stopped node, and check for corruption
     Inspect {
         /// The data directory
         dir: PathBuf,
-        /// Show each entry
+        /// Also show every entry
         #[arg(long)]
         entries: bool,
     },
@@ -91,33 +91,32 @@ fn conclude(totals: &Totals, torn: u64) -> Result<Exit, CliError> {
     ));
     if torn > 0 {
         warn(&format!(
-            "{torn} writes are incomplete, after a crash or because the node is writing: the next start removes them"
+            "torn writes: {torn} (from a crash, or the node is running); the next start discards them"
         ));
     }
     if totals.newer > 0 {
-        let what = format!("a newer version of Quorate wrote {} files of this directory", totals.newer);
-        return Err(CliError::new(Exit::Error, what)
-            .hint("use the newer version; this one cannot tell whether anything is damaged"));
+        let what = format!("{} files were written by a newer version of Quorate", totals.newer);
+        return Err(CliError::new(Exit::Error, what).hint("inspect them with that version"));
     }
     if let Err(too_new) =
         LevelTooNew::check(totals.level, Level::supported_with(quorate_machine::MAX_FEATURE_LEVEL))
     {
-        warn(&format!("`quorate server` of this version does not start here: {too_new}"));
+        warn(&format!("this version of Quorate cannot start on this directory: {too_new}"));
     }
     if totals.damages > 0 {
         let what = format!(
-            "{} damaged: the node will not start",
-            pluralize(totals.damages, "place is", "places are")
+            "found {}; the node will not start",
+            pluralize(totals.damages, "corrupt region", "corrupt regions")
         );
         return Err(CliError::new(Exit::Error, what).hint(REPLACE_HINT));
     }
     if totals.repairables > 0 {
         let what = format!(
-            "{} damaged, {} lost on this disk: the node starts and asks its peers for them",
-            pluralize(totals.repairables, "place is", "places are"),
-            pluralize(totals.lost_entries, "entry is", "entries are")
+            "found {} with {}; the node will start and repair them from its peers",
+            pluralize(totals.repairables, "corrupt region", "corrupt regions"),
+            pluralize(totals.lost_entries, "lost entry", "lost entries")
         );
-        return Err(CliError::new(Exit::Error, what).hint("check the disk: it may damage more files"));
+        return Err(CliError::new(Exit::Error, what).hint("check the disk's health"));
     }
     Ok(Exit::Ok)
 }
@@ -154,7 +153,7 @@ impl From<&Totals> for TotalsJson {
     }
 }
 
-/// The data directory of a node. The user may also name the directory of the segments inside of it.
+/// Finds the data directory, given itself or its segment directory.
 fn data_directory(dir: &Path) -> Result<PathBuf, CliError> {
     // A damaged data directory may lack some files, so any one of the files `NODE`, `LOG` and `PEERS` is enough to recognise a data directory.
     let is_data =
@@ -169,7 +168,7 @@ fn data_directory(dir: &Path) -> Result<PathBuf, CliError> {
     let nodes = inside.flatten().map(|entry| entry.path()).filter(|path| is_data(path));
     let mut nodes = nodes.map(|path| path.display().to_string()).collect::<Vec<_>>();
     nodes.sort();
-    let what = format!("{} is not the data directory of a node: it has no file {IDENTITY}", dir.display());
+    let what = format!("{} is not a node's data directory: it has no {IDENTITY} file", dir.display());
     let failure = CliError::new(Exit::Error, what);
     Err(match nodes.first() {
         Some(node) => {
@@ -182,4 +181,5 @@ fn data_directory(dir: &Path) -> Result<PathBuf, CliError> {
 /// The file with the identity of a node.
 const IDENTITY: &str = "NODE";
 /// The hint for a node that does not start.
-const REPLACE_HINT: &str = "move this directory aside, and start the node with an empty one: it gets its data from the other members";
+const REPLACE_HINT: &str =
+    "move this directory aside and start the node with an empty one; it will catch up from the other members";

@@ -1,5 +1,4 @@
-//! `recover` examines the remaining nodes of a cluster that has lost its quorum, and makes a new cluster from the best of them. Without `--into` it changes
-//! nothing.
+//! `quorate recover`: inspects the surviving nodes of a cluster that has lost its quorum, and with `--into` creates a new cluster from the most up-to-date one.
 
 use std::fs::OpenOptions;
 use std::io::Write;
@@ -17,13 +16,13 @@ use crate::output::stderr::note;
 
 #[derive(clap::Args, Debug)]
 pub(crate) struct RecoverArgs {
-    /// The data directories of all remaining nodes, or copies of them; the nodes must be stopped
+    /// The data directories of all surviving nodes, or copies of them; the nodes must be stopped
     #[arg(required = true, value_name = "DIR")]
     dirs: Vec<PathBuf>,
-    /// Make the new cluster in this new directory; without this flag nothing is changed
+    /// Create the new cluster in this directory; without this flag, nothing is modified
     #[arg(long, value_name = "NEW-DIR", requires = "give_up")]
     into: Option<PathBuf>,
-    /// The id of the lost cluster; with it you accept that writes stored only on the missing nodes are lost forever
+    /// The id of the lost cluster, to confirm that writes stored only on the missing nodes are lost
     #[arg(long, value_name = "CLUSTER", requires = "into")]
     give_up: Option<String>,
 }
@@ -75,21 +74,21 @@ struct RecoveredJson {
 
 pub(crate) fn run(output: &mut Output, args: &RecoverArgs) -> Result<Exit, CliError> {
     let survey = Survey::of(&args.dirs, quorate_machine::MAX_FEATURE_LEVEL);
-    let Some(into) = &args.into else { return tell(output, &survey, &args.dirs) };
+    let Some(into) = &args.into else { return print_survey(output, &survey, &args.dirs) };
     let named = args.give_up.as_deref().unwrap_or_default();
     let give_up = ClusterId::parse(named).ok_or_else(|| {
         CliError::usage(format!("--give-up {named}: a cluster id has 32 hex digits"))
-            .hint("`quorate recover DIR...` shows the id, and the writes that may be lost")
+            .hint("run `quorate recover DIR...` to see the id and which writes may be lost")
     })?;
     let recovered = survey.recover(into, give_up);
     let recovered = recovered.map_err(|error| {
         CliError::new(Exit::Error, error.to_string())
-            .hint("`quorate recover DIR...` shows the state of each directory")
+            .hint("run `quorate recover DIR...` to see the state of each directory")
     })?;
     show_cluster(
         output,
         &recovered,
-        "The old directories were not changed, but no node starts on them any more.",
+        "The old directories keep their data, but nodes now refuse to start on them.",
     )
 }
 
@@ -111,12 +110,15 @@ pub(crate) fn show_cluster(
         return Ok(Exit::Ok);
     }
     let Recovered { cluster, node, directory, .. } = recovered;
-    output.line(&format!("cluster {cluster}, of {node} alone, is in {}", directory.display()))?;
+    output.line(&format!(
+        "created cluster {cluster} in {}, with {node} as its only member",
+        directory.display()
+    ))?;
     note(&format!(
-        "start it, then add other members, each with an empty data directory:\n  \
-         quorate server --config {}\n  quorate server --join HOST:PORT --data-dir EMPTY-DIRECTORY\n\
-         if the cluster uses certificates, also add --certs DIRECTORY to each command\n\
-         keep a copy of the settings outside the data directory: the node needs them again if it loses its disk\n{remark}",
+        "Start it, then add more members, each with an empty data directory:\n  \
+         quorate server --config {}\n  quorate server --join HOST:PORT --data-dir EMPTY-DIR\n\
+         If the cluster uses TLS, add --certs DIR to each command.\n\
+         Keep a copy of the settings file elsewhere; the node needs it if it loses its disk.\n{remark}",
         settings.display()
     ));
     Ok(Exit::Ok)
@@ -124,7 +126,7 @@ pub(crate) fn show_cluster(
 
 /// Prints the state of each surviving node's data directory. If these directories can still be recovered into a new cluster, also prints the
 /// `quorate recover` command for that.
-fn tell(output: &mut Output, survey: &Survey, dirs: &[PathBuf]) -> Result<Exit, CliError> {
+fn print_survey(output: &mut Output, survey: &Survey, dirs: &[PathBuf]) -> Result<Exit, CliError> {
     let refused = survey.check(None).err().map(|refusal| refusal.to_string());
     let best = survey.best();
     let loss = survey.loss();
@@ -146,8 +148,7 @@ fn tell(output: &mut Output, survey: &Survey, dirs: &[PathBuf]) -> Result<Exit, 
     }
     if let Some(mark) = survey.mark() {
         note(&format!(
-            "these directories were given up already: cluster {} was created from {}. If that command was interrupted, run the same command again; otherwise it \
-             changes nothing",
+            "these directories were already recovered: cluster {} was created from {}. If that command was interrupted, it is safe to run it again",
             mark.cluster, mark.founder
         ));
         return Ok(Exit::Ok);
@@ -155,9 +156,9 @@ fn tell(output: &mut Output, survey: &Survey, dirs: &[PathBuf]) -> Result<Exit, 
     let Some(best) = best else { return Ok(Exit::Ok) };
     let dirs: Vec<String> = dirs.iter().map(|dir| dir.display().to_string()).collect();
     note(&format!(
-        "a cluster of {} alone would lack {loss}.\nIt may apply writes that were never acknowledged.\n\
-         Nothing was changed. If no other node can ever come back:\n  \
-         quorate recover {} --into NEW-DIRECTORY --give-up {}",
+        "A cluster recovered from {} would lack {loss}.\nIt may also apply writes that were never acknowledged.\n\
+         Nothing was changed. If no other node can ever come back, run:\n  \
+         quorate recover {} --into NEW-DIR --give-up {}",
         best.node,
         dirs.join(" "),
         best.cluster
@@ -175,7 +176,7 @@ fn row(survivor: &Survivor, best: Option<&Found>) -> Vec<String> {
         Some(_) => "damaged",
         None if found.given_up.is_some() => "given up",
         None if best.is_some_and(|best| best.node == found.node) => "best",
-        None => "whole",
+        None => "intact",
     };
     vec![
         found.node.to_string(),

@@ -1,4 +1,4 @@
-//! `server` runs one node in this process. `config dump` shows its settings and their sources.
+//! `quorate server`: runs one node in this process.
 
 use std::io::Read as _;
 use std::os::unix::fs::PermissionsExt as _;
@@ -18,43 +18,43 @@ use crate::signals::{SignalRequest, Signals, exit_now};
 
 #[derive(clap::Args, Debug)]
 pub(crate) struct ServerArgs {
-    /// The file of settings [default: ./quorate.toml if it exists]
+    /// The settings file [default: ./quorate.toml if it exists]
     #[arg(long, value_name = "FILE")]
     config: Option<PathBuf>,
-    /// The id of this node
+    /// This node's id
     #[arg(long, value_name = "N")]
     id: Option<u64>,
     /// The data directory
     #[arg(long, value_name = "DIR")]
     data_dir: Option<String>,
-    /// The address on which the node listens for clients
+    /// Address to listen on for clients
     #[arg(long, value_name = "HOST:PORT")]
     listen_api: Option<String>,
-    /// The address on which the node listens for the other nodes
+    /// Address to listen on for other nodes
     #[arg(long, value_name = "HOST:PORT")]
     listen_peer: Option<String>,
-    /// The address that clients use to reach this node, if it differs from --listen-api. Port 0 stands for the port of --listen-api
+    /// Address that clients use, if it differs from --listen-api (port 0 means the same port)
     #[arg(long, value_name = "HOST:PORT")]
     advertise_api: Option<String>,
-    /// The address that the other nodes use, if it is not the one of --listen-peer; port 0: the same port
+    /// Address that other nodes use, if it differs from --listen-peer (port 0 means the same port)
     #[arg(long, value_name = "HOST:PORT")]
     advertise_peer: Option<String>,
-    /// Join a running cluster; give the client address of any member. Later starts do not need this flag
+    /// Join a running cluster through the client address of any member; only needed on the first start
     #[arg(long, value_name = "HOST:PORT")]
     join: Option<String>,
-    /// Listen on addresses that other machines can reach, although there are no certificates
+    /// Allow listening on non-loopback addresses without TLS
     #[arg(long)]
     insecure: bool,
-    /// The level of the program's log: error, warn, info or debug
+    /// Log level: error, warn, info or debug
     #[arg(long, value_name = "LEVEL")]
     log_level: Option<String>,
-    /// The format of the program's log: text or json
+    /// Log format: text or json
     #[arg(long, value_name = "FORMAT")]
     log_format: Option<String>,
     /// Let `quorate dev` control this node through stdin: a byte shuts it down gracefully, and closing stdin ends it at once
     #[arg(long, hide = true)]
     attached: bool,
-    /// Override a setting of the settings file; use this for settings that have no flag of their own
+    /// Override any setting, including those without a flag of their own
     #[arg(long = "set", value_name = "SECTION.KEY=VALUE")]
     overrides: Vec<String>,
 }
@@ -91,7 +91,7 @@ pub(crate) async fn run(global: &GlobalArgs, args: &ServerArgs) -> Result<Exit, 
             request = signals.next() => match request {
                 SignalRequest::Stop => break None,
                 SignalRequest::Reload => note(
-                    "SIGHUP: the node reads its settings only when it starts; new certificates need no signal",
+                    "SIGHUP ignored: settings are only read at startup, and certificates are reloaded automatically",
                 ),
                 SignalRequest::Status => note(&status_line(&running)),
             },
@@ -160,20 +160,20 @@ fn overrides(global: &GlobalArgs, args: &ServerArgs) -> Result<Vec<Override>, Cl
         Some((key, value)) => {
             Ok(Override { key: key.to_owned(), value: value.to_owned(), flag: format!("--set {key}") })
         }
-        None => Err(CliError::usage(format!("--set {text}: the `=` is missing"))
-            .hint("write it as in --set listen.api=127.0.0.1:7480")),
+        None => Err(CliError::usage(format!("--set {text}: expected KEY=VALUE"))
+            .hint("for example: --set listen.api=127.0.0.1:7480")),
     });
     free.chain(named).collect()
 }
 
-/// Warns if other users of the machine can change the data directory. A directory that the node creates itself has safe permissions.
+/// Warns if other users of the host can change the data directory. A directory that the node creates itself has safe permissions.
 pub(crate) fn warn_if_writable(directory: &Path) {
     let mode =
         std::fs::metadata(directory).map(|found| found.permissions().mode() & 0o777).unwrap_or_default();
     if mode & 0o022 != 0 {
         let directory = directory.display();
         warn(&format!(
-            "other users of this machine can change the data directory {directory} (its mode is {mode:04o}): run `chmod 700 {directory}`"
+            "the data directory {directory} is writable by other users (mode {mode:04o}); run `chmod 700 {directory}`"
         ));
     }
 }

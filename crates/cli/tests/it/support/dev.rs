@@ -5,10 +5,10 @@ use std::path::Path;
 use std::process::{Child, Command, Stdio};
 use std::time::{Duration, Instant};
 
-use crate::support::run::{Run, program};
+use crate::support::run::{Run, binary};
 
 /// The timeout of every wait. It is long, because its only purpose is to end a test that hangs.
-pub(crate) const BOUND: Duration = Duration::from_secs(180);
+pub(crate) const DEADLINE: Duration = Duration::from_secs(180);
 
 /// The timeout of commands that must succeed. The default can expire on a busy machine.
 pub(crate) const COMMAND_TIMEOUT: &str = "1m";
@@ -34,25 +34,23 @@ impl Dev {
         let data_dir = data_dir.to_string_lossy();
         let arguments =
             ["dev", "--nodes", &nodes, "--api-port", "0", "--data-dir", &data_dir, "--output", "jsonl"];
-        let mut child = program(&[&arguments[..], more].concat())
-            .stdout(Stdio::piped())
-            .spawn()
-            .expect("the program runs");
+        let mut child =
+            binary(&[&arguments[..], more].concat()).stdout(Stdio::piped()).spawn().expect("the binary runs");
         let stdout = child.stdout.take().expect("stdout is piped");
         let mut line = String::new();
         BufReader::new(stdout).read_line(&mut line).expect("dev writes UTF-8");
-        let told: serde_json::Value =
+        let output: serde_json::Value =
             serde_json::from_str(&line).expect("dev tells its nodes when it is ready");
-        let apis = told.as_array().expect("a list of nodes").iter();
+        let apis = output.as_array().expect("a list of nodes").iter();
         let apis = apis.map(|node| node["api"].as_str().expect("each has an address"));
         let endpoints = apis.collect::<Vec<_>>().join(",");
-        let console = told[0]["console"].as_str().expect("it has a console").to_owned();
+        let console = output[0]["console"].as_str().expect("it has a console").to_owned();
         Dev { child, endpoints, console }
     }
 
     /// Runs the program against this cluster.
     pub(crate) fn run(&self, arguments: &[&str]) -> Run {
-        let output = self.command(arguments).output().expect("the program runs");
+        let output = self.command(arguments).output().expect("the binary runs");
         Run::of(&output)
     }
 
@@ -71,13 +69,13 @@ impl Dev {
             if status["failed"].as_array().is_some_and(Vec::is_empty) && members.iter().all(same) {
                 return;
             }
-            assert!(begin.elapsed() < BOUND, "the nodes do not come to rest: {status:#}");
+            assert!(begin.elapsed() < DEADLINE, "the nodes do not come to rest: {status:#}");
         }
     }
 
     /// The command that runs `quorate` with `arguments` against this cluster.
     pub(crate) fn command(&self, arguments: &[&str]) -> Command {
-        let mut command = program(arguments);
+        let mut command = binary(arguments);
         command.env("QUORATE_ENDPOINTS", &self.endpoints).env("QUORATE_TIMEOUT", COMMAND_TIMEOUT);
         command
     }
@@ -92,7 +90,7 @@ impl Dev {
             if let Some(status) = self.child.try_wait().expect("the child can be waited for") {
                 return status.code();
             }
-            assert!(begin.elapsed() < BOUND, "the cluster does not end");
+            assert!(begin.elapsed() < DEADLINE, "the cluster does not end");
             std::thread::sleep(Duration::from_millis(10));
         }
     }

@@ -13,7 +13,7 @@ pub(crate) struct Run {
 }
 
 /// The command that runs `quorate` with `arguments`. Its environment sets only a small segment size, because each node preallocates a segment.
-pub(crate) fn program<A: AsRef<OsStr>>(arguments: &[A]) -> Command {
+pub(crate) fn binary<A: AsRef<OsStr>>(arguments: &[A]) -> Command {
     let mut command = Command::new(env!("CARGO_BIN_EXE_quorate"));
     command.args(arguments).env_clear().env("QUORATE_LIMITS__SEGMENT_BYTES", "4MiB").stdin(Stdio::null());
     command
@@ -21,7 +21,7 @@ pub(crate) fn program<A: AsRef<OsStr>>(arguments: &[A]) -> Command {
 
 /// Runs the program to its end.
 pub(crate) fn quorate<A: AsRef<OsStr>>(arguments: &[A]) -> Run {
-    Run::of(&program(arguments).output().expect("the program runs"))
+    Run::of(&binary(arguments).output().expect("the binary runs"))
 }
 
 impl Run {

@@ -4,8 +4,8 @@ use std::io::{BufRead, BufReader};
 use std::process::{Child, ChildStderr, Stdio};
 use std::sync::mpsc;
 
-use crate::support::dev::BOUND;
-use crate::support::run::{Run, program, quorate};
+use crate::support::dev::DEADLINE;
+use crate::support::run::{Run, binary, quorate};
 
 /// The capacity of the queue of stderr lines: more than a node writes during a test.
 const MAX_LINES: usize = 10_000;
@@ -28,15 +28,15 @@ impl Server {
     pub(crate) fn start_on(api: &str, peer: &str, arguments: &[&str]) -> Server {
         let ports = ["--listen-api", api, "--listen-peer", peer];
         let arguments = [&["server"], arguments, &ports[..]].concat();
-        Server::spawn(&mut program(&arguments))
+        Server::spawn(&mut binary(&arguments))
     }
 
     /// Runs a command that starts a node, and waits until the node listens.
     pub(crate) fn spawn(command: &mut std::process::Command) -> Server {
-        let mut child = command.stderr(Stdio::piped()).spawn().expect("the program runs");
+        let mut child = command.stderr(Stdio::piped()).spawn().expect("the binary runs");
         let lines = lines(child.stderr.take().expect("stderr is piped"));
-        let told = until(&lines, |line| line.contains("clients http"));
-        let mut words = told.split_whitespace();
+        let output = until(&lines, |line| line.contains("clients http"));
+        let mut words = output.split_whitespace();
         let api = words
             .find_map(|word| word.strip_prefix("http://").or_else(|| word.strip_prefix("https://")))
             .expect("an address");
@@ -60,9 +60,9 @@ impl Server {
         quorate(&[&at[..], arguments].concat())
     }
 
-    /// Waits for the next line on the server's stderr for which `holds` is true.
-    pub(crate) fn until(&self, holds: impl Fn(&str) -> bool) -> String {
-        until(&self.lines, holds)
+    /// Waits for the next line on the server's stderr for which `predicate` is true.
+    pub(crate) fn until(&self, predicate: impl Fn(&str) -> bool) -> String {
+        until(&self.lines, predicate)
     }
 }
 
@@ -77,20 +77,20 @@ impl Drop for Server {
 fn lines(stderr: ChildStderr) -> mpsc::Receiver<String> {
     let (sender, lines) = mpsc::sync_channel(MAX_LINES);
     std::thread::spawn(move || {
-        let told = BufReader::new(stderr).lines().map_while(Result::ok);
-        told.map(|line| sender.send(line)).take_while(Result::is_ok).for_each(drop);
+        let output = BufReader::new(stderr).lines().map_while(Result::ok);
+        output.map(|line| sender.send(line)).take_while(Result::is_ok).for_each(drop);
     });
     lines
 }
 
-/// The first line for which `holds` is true.
-fn until(lines: &mpsc::Receiver<String>, holds: impl Fn(&str) -> bool) -> String {
-    let mut told = Vec::new();
+/// The first line for which `predicate` is true.
+fn until(lines: &mpsc::Receiver<String>, predicate: impl Fn(&str) -> bool) -> String {
+    let mut output = Vec::new();
     loop {
-        match lines.recv_timeout(BOUND) {
-            Ok(line) if holds(&line) => return line,
-            Ok(line) => told.push(line),
-            Err(error) => panic!("{error}; it said {told:#?}"),
+        match lines.recv_timeout(DEADLINE) {
+            Ok(line) if predicate(&line) => return line,
+            Ok(line) => output.push(line),
+            Err(error) => panic!("{error}; it said {output:#?}"),
         }
     }
 }

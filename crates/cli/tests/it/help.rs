@@ -1,0 +1,86 @@
+//! Snapshots of the help and of usage errors. Review changes with `cargo insta review`.
+
+use std::fmt::Write as _;
+
+use insta::assert_snapshot;
+
+use crate::support::run::quorate;
+
+/// Appends the help of the command at `path`, and of all its subcommands, to `all`.
+fn collect_help(path: &[&str], all: &mut String) {
+    let run = quorate(&[path, &["-h"]].concat());
+    let help = &run.check(0, &[]).stdout;
+    writeln!(all, "$ {}\n{help}", [&["quorate"], path, &["-h"]].concat().join(" "))
+        .expect("a string accepts writes");
+    let section =
+        help.lines().skip_while(|line| *line != "Commands:").skip(1).take_while(|line| !line.is_empty());
+    for name in section.filter_map(|line| line.strip_prefix("  ")?.split(' ').next()) {
+        if !["", "help"].contains(&name) {
+            collect_help(&[path, &[name]].concat(), all);
+        }
+    }
+}
+
+#[test]
+fn help_of_every_command() {
+    let mut all = String::new();
+    collect_help(&[], &mut all);
+    assert_snapshot!(all);
+    quorate(&["help"]).check(0, &["out:Examples:", "out:Exit codes:"]);
+    quorate::<&str>(&[]).check(2, &["err:Usage"]);
+}
+
+#[test]
+fn usage_errors() {
+    let cases: &[&[&str]] = &[
+        &["frobnicate"],
+        &["propse", "a/b", "start"],
+        &["propose", "a/b"],
+        &["propose", "a/b", "start", "--to", "Running"],
+        &["propose", "a", "start"],
+        &["delete", "a", "--force", "--reason", "test"],
+        &["machine", "list", "-o", "xml"],
+        &["machine", "list", "--endpoint", "https://a"],
+        &["machine", "list", "--endpoint", ","],
+        &["machine", "list", "--timeout", "soon"],
+        &["machine", "list", "--timeout", "0"],
+        &["dev", "--nodes", "0"],
+        &["dev", "--nodes", "9", "--api-port", "65530"],
+        &["import", "x.csv"],
+        &["server", "--set", "listen.api"],
+    ];
+    let mut all = String::new();
+    for arguments in cases {
+        let run = quorate(arguments);
+        assert_eq!(run.check(2, &[]).stdout, "", "errors go to stderr");
+        writeln!(all, "$ quorate {}\n{}", arguments.join(" "), run.stderr).unwrap();
+    }
+    assert_snapshot!(all);
+}
+
+/// The wording of these errors belongs to other crates, so only the essentials are checked.
+#[test]
+fn invalid_values_are_usage_errors() {
+    let cases: &[(&[&str], &str)] = &[
+        (&["propose", "a/", "start"], "an id is empty"),
+        (&["propose", "a/ \u{a0}", "start"], "an id consists of blanks only"),
+        (&["propose", "/b", "start"], "a name is empty"),
+        (
+            &["propose", "a/b", "start", "--data", "[1]"],
+            "--data is not a JSON object: invalid type: array, expected an object",
+        ),
+        (&["propose", "a/b", "start", "--data", r#"{"by":1,"by":2}"#], "--data: by: duplicate key"),
+        (
+            &["propose", "a/b", "start", "--data", r#"{"n":[1,99999999999999999999]}"#],
+            "--data: n[1]: the number",
+        ),
+        (&["propose", "a/b", "start", "--key", ""], "'--key <KEY>': it has 0 bytes"),
+        (&["propose", "a/b", "start", "--key", "größe"], "'größe' for '--key <KEY>': may contain only ASCII"),
+        (&["get", "über/b"], "only ASCII letters"),
+        (&["server", "--set", "listen.apo=127.0.0.1:0"], "listen.api"),
+        (&["config", "dump", "--config", "/does/not/exist.toml"], "/does/not/exist.toml"),
+    ];
+    for (arguments, expected) in cases {
+        quorate(arguments).check(2, &[&format!("err:{expected}")]);
+    }
+}

@@ -1,4 +1,4 @@
-"""Runs the calls of the common tests (e2e/tests/it/clients/conformance.rs): one JSON object a line, and one answer a line."""
+"""Test driver for e2e/tests/it/clients: reads one JSON call per line and writes one result per line."""
 
 import json
 import sys
@@ -38,11 +38,11 @@ def call(name, a):
 
 
 for line in sys.stdin:
-    asked = json.loads(line)
+    request = json.loads(line)
     try:
-        answer = {"answer": call(asked.pop("call"), asked)}
+        result = {"result": call(request.pop("call"), request)}
     except QuorateError as error:
-        answer = {"error": {"code": error.code, "applied": error.applied}}
+        result = {"error": {"code": error.code, "applied": error.applied}}
     except ValueError as error:
-        answer = {"error": {"exception": repr(error)}}
-    print(json.dumps(answer), flush=True)
+        result = {"error": {"exception": repr(error)}}
+    print(json.dumps(result), flush=True)

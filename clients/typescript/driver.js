@@ -1,11 +1,11 @@
-// Lets e2e/tests/it/clients/conformance.rs control the TypeScript client. Reads one JSON call per line from stdin, and writes one JSON answer per line to stdout.
+// Lets e2e/tests/it/clients/conformance.rs control the TypeScript client. Reads one JSON call per line from stdin, and writes one JSON result per line to stdout.
 import { createInterface } from "node:readline";
 import { Client, QuorateError } from "./quorate.js";
 
 let client = new Client(undefined, { timeoutMs: 120_000 });
 let feed;
 
-const gather = async (items, count = Infinity) => {
+const collect = async (items, count = Infinity) => {
   const all = [];
   while (all.length < count) {
     const { value, done } = await items.next();
@@ -26,21 +26,21 @@ const calls = {
   propose: ({ machine, id, event, ...rest }) => client.propose(machine, id, event, rest),
   propose_all: (a) => client.proposeAll(a.lines),
   get: (a) => client.get(a.machine, a.id),
-  list: ({ machine, ...rest }) => gather(client.list(machine, rest)),
+  list: ({ machine, ...rest }) => collect(client.list(machine, rest)),
   count: (a) => client.count(a.machine),
   take: (a) => client.take(a.machine, a.state, a.event, { waitMs: a.wait_ms }),
-  watch: ({ count, ...rest }) => gather((feed ??= client.watch(rest)), count),
+  watch: ({ count, ...rest }) => collect((feed ??= client.watch(rest)), count),
 };
 
 for await (const line of createInterface({ input: process.stdin })) {
   const { call, ...rest } = JSON.parse(line);
-  const answered = calls[call](rest).then(
-    (answer) => ({ answer }),
+  const settled = calls[call](rest).then(
+    (result) => ({ result }),
     (error) => {
       if (!(error instanceof QuorateError)) return { error: { exception: String(error) } };
       return { error: { code: error.code, applied: error.applied } };
     },
   );
-  console.log(JSON.stringify(await answered));
+  console.log(JSON.stringify(await settled));
 }
 process.exit();

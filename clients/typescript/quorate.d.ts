@@ -1,4 +1,4 @@
-/** The answer to a write. The fields depend on `outcome`. */
+/** The result of a write. The other fields depend on `outcome`. */
 export interface Outcome {
   outcome: "created" | "committed" | "ignored" | "rejected" | "taken" | "none" | "deleted";
   machine?: string;
@@ -17,7 +17,7 @@ export interface Outcome {
   context?: Record<string, unknown>;
 }
 
-/** An instance as it is now. */
+/** The current state of an instance. */
 export interface Instance {
   machine: string;
   id: string;
@@ -44,7 +44,7 @@ export interface Row {
   changed_ms: number;
 }
 
-/** A change: the creation, a transition or the deletion of an instance. */
+/** A change in the feed, such as a creation, transition or deletion. */
 export interface Event {
   position: string;
   machine: string;
@@ -89,12 +89,12 @@ export class QuorateError extends Error {
   detail: string;
   hint: string;
   applied: "no" | "unknown" | "yes";
-  /** The mistakes in a definition. */
+  /** The diagnostics for an invalid definition. */
   errors: { line?: number; column?: number; message: string; rendered: string }[];
 }
 
 export class Client {
-  /** `endpoints`: addresses of nodes, separated by commas; by default QUORATE_ENDPOINTS, or 127.0.0.1:7480. */
+  /** `endpoints`: comma-separated node addresses; defaults to QUORATE_ENDPOINTS or 127.0.0.1:7480. */
   constructor(endpoints?: string, options?: { token?: string; timeoutMs?: number });
   apply(machine: string, definition: string): Promise<{ machine: string; version: number; created: boolean }>;
   create(machine: string, options?: { id?: string; context?: Record<string, unknown>; key?: string }): Promise<Outcome>;
@@ -115,6 +115,6 @@ export class Client {
     event: string,
     options?: { waitMs?: number; where?: string; data?: Record<string, unknown> },
   ): Promise<Outcome | null>;
-  /** Continues on another node if one fails. Throws `no_answer` if no node has served the feed for `timeoutMs`. */
+  /** Continues on another node if one fails. Throws `no_response` if no node has served the feed for `timeoutMs`. */
   watch(options?: { machine?: string; id?: string; state?: string; position?: string }): AsyncGenerator<Event>;
 }

@@ -1,13 +1,12 @@
-// A client of a Quorate cluster. It has no dependencies and needs no build step. The types are in quorate.d.ts.
+// A client for a Quorate cluster, with no dependencies or build step. Types are in quorate.d.ts.
 //
-// The client retries a call on other nodes until it gets an answer or the call times out. Each write to an instance has an idempotency key, so the
-// cluster applies a repeated write only once. If the state machine rejects a write, the client returns the rejection and does not throw. The
-// exception is `take`, which throws on a rejection. If a node is silent for a second, the call is also sent to the next node, and the first
-// response counts.
+// Calls fail over between nodes until they succeed or time out. Every write has an idempotency key,
+// so it is applied at most once. If a node is silent for a second, the call is also sent to the next
+// node and the first response wins. A rejection is returned, not thrown, except by `take`.
 
 /**
- * The error that a failed call throws. `applied` says whether the cluster applied any attempt: "no", "unknown" or "yes". If the call sent an
- * invalid machine definition, `errors` lists the mistakes.
+ * A failed call. `applied` says whether any attempt took effect: "no", "unknown" or "yes".
+ * For an invalid definition, `errors` lists the diagnostics.
  */
 export class QuorateError extends Error {
   constructor(code, detail, hint = "", applied = "no", errors = []) {
@@ -38,9 +37,9 @@ const MAX_BATCH_BYTES = 256 << 10;
 
 /** Throws on unknown option names. If a typo such as `revison` were ignored, the proposal would be sent without the revision check. */
 function check(options, ...names) {
-  if (typeof options !== "object" || options === null) throw new TypeError(`options are an object with: ${names.join(", ")}`);
+  if (typeof options !== "object" || options === null) throw new TypeError(`options must be an object with: ${names.join(", ")}`);
   for (const name of Object.keys(options)) {
-    if (!names.includes(name)) throw new TypeError(`unknown option ${name}; there are: ${names.join(", ")}`);
+    if (!names.includes(name)) throw new TypeError(`unknown option ${name}; expected one of: ${names.join(", ")}`);
   }
   return options;
 }
@@ -56,19 +55,19 @@ export class Client {
   constructor(endpoints, options = {}) {
     const { token, timeoutMs = 30_000 } = check(options, "token", "timeoutMs");
     const environment = globalThis.process?.env ?? {};
-    const named = endpoints || environment.QUORATE_ENDPOINTS || "127.0.0.1:7480";
-    const urls = named.split(",").map((one) => one.trim().replace(/\/$/, "")).filter(Boolean);
+    const addresses = endpoints || environment.QUORATE_ENDPOINTS || "127.0.0.1:7480";
+    const urls = addresses.split(",").map((one) => one.trim().replace(/\/$/, "")).filter(Boolean);
     this.#endpoints = urls.map((one) => {
       const url = one.includes("://") ? one : `http://${one}`;
       return /:\d+$/.test(url) ? url : `${url}:7480`;
     });
     this.#token = token ?? environment.QUORATE_TOKEN;
     const open = this.#endpoints.find((url) => !/^(https:|http:\/\/(localhost|127\.0\.0\.1|\[::1\]):)/.test(url));
-    if (this.#token && open) throw new TypeError(`others could read the token on the way to ${open}: use https://`);
+    if (this.#token && open) throw new TypeError(`refusing to send the token unencrypted to ${open}; use https://`);
     this.#timeoutMs = timeoutMs;
   }
 
-  /** Applies a definition in TOML. */
+  /** Uploads a machine definition in TOML. */
   apply(machine, definition) {
     return this.#call("PUT", `/v1/machines/${quoted(machine)}`, definition, { headers: { "Content-Type": "application/toml" } });
   }
@@ -79,7 +78,10 @@ export class Client {
     return this.#write(`/v1/machines/${quoted(machine)}/instances`, { id, context }, key);
   }
 
-  /** Proposes an event, or with `to` a target state. With `revision` it is rejected if the instance has changed in the meantime. */
+  /**
+   * Proposes an event, or a target state with `to`. With `revision`, the proposal is rejected
+   * unless the instance is at that revision.
+   */
   propose(machine, id, event, options = {}) {
     const { data, to, revision, key } = check(options, "data", "to", "revision", "key");
     const expect = revision === undefined ? undefined : { revision };
@@ -88,8 +90,11 @@ export class Client {
   }
 
   /**
-   * Many creations and proposals, 1,000 in each request. Returns exactly one result for each line, in the same order. Lines with a temporary error or
-   * without a response are retried, unless that could reorder the lines of an instance. Throws only if no line has received a response.
+   * Sends many creations and proposals, and returns one result per line, in order.
+   *
+   * The lines are split into requests of at most 1,000 lines and 256 KiB. Lines that get a
+   * transient error or no response are retried, unless that could reorder the lines of an instance.
+   * Throws only if no line received a response.
    */
   async proposeAll(lines) {
     const batch = Array.from(lines, (line) => new Line(line));
@@ -97,17 +102,17 @@ export class Client {
       const error = await this.#sendBatch(part);
       if (error && !batch.some((line) => line.hasResponse)) throw part.some((line) => line.unknown) ? afterUnknown(error) : error;
       // Later lines must not overtake a line that the caller may retry.
-      if (error || part.some((line) => isTemporary(line.result))) break;
+      if (error || part.some((line) => isTransient(line.result))) break;
     }
     return batch.map((line) => line.finalResult());
   }
 
-  /** Fetches the instance `id` of the state machine `machine`. */
+  /** Reads an instance. */
   get(machine, id) {
     return this.#call("GET", `/v1/machines/${quoted(machine)}/instances/${quoted(id)}`);
   }
 
-  /** The instances of a machine, page by page. */
+  /** Yields the matching instances of a machine, fetching pages as needed. */
   async *list(machine, options = {}) {
     const { state, where, olderThan } = check(options, "state", "where", "olderThan");
     let cursor;
@@ -119,7 +124,7 @@ export class Client {
     } while (cursor);
   }
 
-  /** The number of instances in each state. */
+  /** Counts the instances of a machine by state. */
   async count(machine) {
     return (await this.#call("GET", `/v1/machines/${quoted(machine)}/count`)).states;
   }
@@ -127,7 +132,7 @@ export class Client {
   /** Proposes `event` to the instance that has been in `state` the longest. Waits up to `waitMs` for an instance in that state. Returns null if there is none. */
   async take(machine, state, event, options = {}) {
     const { waitMs = 0, where, data } = check(options, "waitMs", "where", "data");
-    if (!Number.isFinite(waitMs)) throw new TypeError(`waitMs is a number of milliseconds, and not ${waitMs}`);
+    if (!Number.isFinite(waitMs)) throw new TypeError(`waitMs must be a finite number, not ${waitMs}`);
     const [key, until] = [newKey(), Date.now() + waitMs];
     const body = JSON.stringify({ state, event, where, data });
     for (let after, unknown = false; ; ) {
@@ -147,7 +152,7 @@ export class Client {
 
   /**
    * Yields all changes from now on, or all changes after `options.position`. If a node fails or ends the stream, the client resumes from its last
-   * position on another node. Throws `no_answer` if no node has served the feed for `timeoutMs`, and the server's error if the watch is refused.
+   * position on another node. Throws `no_response` if no node has served the feed for `timeoutMs`, and the server's error if the watch is refused.
    */
   async *watch(options = {}) {
     const { machine, id, state } = check(options, "machine", "id", "state", "position");
@@ -165,15 +170,15 @@ export class Client {
       try {
         expect();
         const url = `${this.#endpoints[this.#first]}/v1/watch${search({ machine, id, state, from: position })}`;
-        const answer = await fetch(url, { headers: this.#headers({}), signal: silence.signal });
-        if (!answer.ok) {
-          const problem = problemOf(await answer.text());
-          if (answer.status < 500 && answer.status !== 429) throw problem;
+        const response = await fetch(url, { headers: this.#headers({}), signal: silence.signal });
+        if (!response.ok) {
+          const problem = problemOf(await response.text());
+          if (response.status < 500 && response.status !== 429) throw problem;
           throw new Error(problem.message);
         }
         [failures, failingSince, attempted] = [0, undefined, undefined];
         let text = "";
-        for await (const part of answer.body.pipeThrough(new TextDecoderStream())) {
+        for await (const part of response.body.pipeThrough(new TextDecoderStream())) {
           expect();
           const events = (text + part).split("\n\n");
           text = events.pop();
@@ -200,7 +205,7 @@ export class Client {
         // attempt at each endpoint, instead of retrying forever.
         if (failures >= this.#endpoints.length && (position === undefined || Date.now() - failingSince >= this.#timeoutMs)) {
           const hint = position === undefined ? "" : `resume from position ${position}`;
-          throw new QuorateError("no_answer", `the watch cannot connect to any node: ${error.cause?.message ?? error.message}`, hint);
+          throw new QuorateError("no_response", `the watch cannot connect to any node: ${error.cause?.message ?? error.message}`, hint);
         }
       } finally {
         clearTimeout(timer);
@@ -225,7 +230,7 @@ export class Client {
     return value;
   }
 
-  /** Sends lines until none of them is to be retried. Returns the error if it has to give up. */
+  /** Sends lines until none needs a retry. Returns the error if it gives up. */
   async #sendBatch(part) {
     const call = new Call(this.#timeoutMs, { isBatch: true });
     for (let pending = part; pending.length; pending = part.filter((line) => line.pending)) {
@@ -247,9 +252,9 @@ export class Client {
         line.hasResponse ||= number < results.length;
         line.record(results[number] ?? { ...end });
       });
-      if (end && !isTemporary(end)) return errorOf(end);
+      if (end && !isTransient(end)) return errorOf(end);
       if (results.some((result) => result.outcome)) call.rounds = 0;
-      const failure = end ?? results.find(isTemporary);
+      const failure = end ?? results.find(isTransient);
       if (failure) {
         keepOrder(part);
         this.#onFailure(call, response.index, errorOf(failure));
@@ -294,12 +299,12 @@ export class Client {
         for (const overtaken of asked.slice(0, asked.indexOf(attempt.index))) this.#avoidedUntil[overtaken] = performance.now() + AVOID_MS;
         this.#avoidedUntil[attempt.index] = 0;
         // Look for the leader: a follower costs one more hop.
-        this.#first = (attempt.index + (attempt.leads === "false" ? 1 : 0)) % this.#endpoints.length;
+        this.#first = (attempt.index + (attempt.isLeader === "false" ? 1 : 0)) % this.#endpoints.length;
         if (failure) throw call.error(failure);
         return attempt;
       }
       call.unknown ||= inFlight.size > 0;
-      throw call.error(call.failure ?? new QuorateError("no_answer", `no node has responded within ${this.#timeoutMs} ms`));
+      throw call.error(call.failure ?? new QuorateError("no_response", `no node responded within ${this.#timeoutMs} ms`));
     } finally {
       for (const attempt of inFlight.values()) attempt.cancel();
     }
@@ -376,11 +381,11 @@ class Attempt {
       // `fetch` could not build the HTTP request, because an argument is invalid. A retry would not help.
       if (error instanceof TypeError && !error.cause && !status) throw error;
       const detail = `no response from ${this.endpoint}: ${error.cause?.message || error.message}`;
-      return { failure: new QuorateError("no_answer", detail, "", NOT_SENT.has(error.cause?.code) ? "no" : "unknown"), isFinal: false };
+      return { failure: new QuorateError("no_response", detail, "", NOT_SENT.has(error.cause?.code) ? "no" : "unknown"), isFinal: false };
     }
     if (status < 300 || text.startsWith('{"outcome"')) return { isFinal: true };
     const failure = problemOf(text);
-    return { failure, isFinal: !((status === 429 || status >= 500) && isTemporary(failure)) };
+    return { failure, isFinal: !((status === 429 || status >= 500) && isTransient(failure)) };
   }
 
   cancel() {
@@ -388,12 +393,12 @@ class Attempt {
   }
 
   async #run({ method, path, body, headers }, expectedSilenceMs) {
-    const giveUpAfter = (ms) => setTimeout(() => this.#abort.abort(new Error(`it was silent for ${Math.round(ms)} ms`)), ms);
+    const giveUpAfter = (ms) => setTimeout(() => this.#abort.abort(new Error(`no data for ${Math.round(ms)} ms`)), ms);
     let timer = giveUpAfter(IDLE_TIMEOUT_MS + expectedSilenceMs);
     try {
       const response = await fetch(this.endpoint + path, { method, body, headers, signal: this.#abort.signal });
       this.status = response.status;
-      this.leads = response.headers.get("quorate-is-leader");
+      this.isLeader = response.headers.get("quorate-is-leader");
       const decoder = new TextDecoder();
       for await (const data of response.body ?? []) {
         this.text += decoder.decode(data, { stream: true });
@@ -432,12 +437,12 @@ class Line {
   record(result) {
     this.result = this.unknown && isUnloggedRejection(result) ? fieldsOf(new QuorateError(result.code, result.detail)) : result;
     this.unknown ||= result.applied === "unknown";
-    this.pending = isTemporary(this.result);
+    this.pending = isTransient(this.result);
   }
 
   giveUp(error) {
     this.unknown ||= error.applied !== "no";
-    if (!this.result || !isTemporary(error)) this.result = fieldsOf(error);
+    if (!this.result || !isTransient(error)) this.result = fieldsOf(error);
   }
 
   finalResult() {
@@ -469,7 +474,7 @@ function keepOrder(lines) {
   }
   for (const line of lines) {
     line.pending &&= !givenUp.has(line.instance);
-    if (!line.pending && isTemporary(line.result)) givenUp.add(line.instance);
+    if (!line.pending && isTransient(line.result)) givenUp.add(line.instance);
   }
 }
 
@@ -482,8 +487,8 @@ function keepOrder(lines) {
  */
 function parseBatch({ text, error }, sent) {
   const results = [];
-  let end = fieldsOf(new QuorateError("no_answer", `the response was cut: ${error?.message ?? "it has no end line"}`, "", "unknown"));
-  // The text after the last line break was cut.
+  let end = fieldsOf(new QuorateError("no_response", `truncated response: ${error?.message ?? "missing end line"}`, "", "unknown"));
+  // The text after the last line break is truncated.
   for (const json of text.split("\n").slice(0, -1)) {
     const { line, ...value } = jsonObject(json) ?? {};
     if (line === results.length + 1 && line <= sent) {
@@ -492,13 +497,13 @@ function parseBatch({ text, error }, sent) {
       end = value.error;
       break;
     } else {
-      throw new QuorateError("invalid_response", `after ${results.length} responses to ${sent} lines came ${json.slice(0, 200)}`, "", "unknown");
+      throw new QuorateError("invalid_response", `unexpected line after ${results.length} of ${sent} results: ${json.slice(0, 200)}`, "", "unknown");
     }
   }
   return { results, end: results.length < sent ? end : undefined };
 }
 
-const isTemporary = ({ code, applied }) => (applied === "no" || applied === "unknown") && (TRANSIENT.has(code) || code === "no_answer");
+const isTransient = ({ code, applied }) => (applied === "no" || applied === "unknown") && (TRANSIENT.has(code) || code === "no_response");
 // A rejection without a log index is about one attempt only, and says nothing about earlier ones.
 const isUnloggedRejection = ({ outcome, index }) => outcome === "rejected" && index === undefined;
 const fieldsOf = ({ code, detail, hint, applied }) => ({ code, detail, hint, applied });
@@ -506,7 +511,7 @@ const fieldsOf = ({ code, detail, hint, applied }) => ({ code, detail, hint, app
 /** The error to report if an earlier attempt may have been applied. */
 function afterUnknown(error) {
   if (error.applied !== "no") return error;
-  const detail = `an earlier attempt may have been applied (last failure: ${error.detail})`;
+  const detail = `an earlier attempt may have been applied (last error: ${error.detail})`;
   return new QuorateError(error.code, detail, "read the state, or retry with the same key", "unknown", error.errors);
 }
 
@@ -529,5 +534,5 @@ function problemOf(text) {
 }
 
 function errorOf({ code, detail, hint, applied, errors }) {
-  return code && applied ? new QuorateError(code, detail, hint, applied, errors) : new QuorateError("no_answer", "this is no answer of Quorate", "", "unknown");
+  return code && applied ? new QuorateError(code, detail, hint, applied, errors) : new QuorateError("no_response", "the response is not from a Quorate node", "", "unknown");
 }

@@ -1,7 +1,8 @@
-"""A client of a Quorate cluster. It needs only the standard library.
+"""A client for a Quorate cluster, using only the standard library.
 
-A call is repeated on other nodes until it has an answer, or until its time is over. Each write has an idempotency key, so the cluster applies it once, however
-often it is sent. If a node is silent for a second, the call is also sent to the next node, and the first response counts. A rejection is an answer and no error.
+Calls fail over between nodes until they succeed or time out. Every write has an idempotency key,
+so it is applied at most once. If a node is silent for a second, the call is also sent to the next
+node and the first response wins. A rejection is a result, not an exception.
 """
 
 from __future__ import annotations
@@ -26,7 +27,10 @@ __all__ = ["Client", "Event", "Instance", "LineResult", "Outcome", "QuorateError
 
 
 class Outcome(TypedDict, total=False):
-    """The answer to a write. `outcome` is created, committed, ignored, rejected, taken, none or deleted; the other fields depend on it."""
+    """The result of a write. The other fields depend on `outcome`.
+
+    `outcome` is created, committed, ignored, rejected, taken, none or deleted.
+    """
 
     outcome: str
     machine: str
@@ -52,7 +56,7 @@ class LineResult(Outcome, total=False):
 
 
 class Instance(TypedDict, total=False):
-    """An instance as it is now."""
+    """The current state of an instance."""
 
     machine: str
     id: str
@@ -66,7 +70,7 @@ class Instance(TypedDict, total=False):
 
 
 class Event(TypedDict, total=False):
-    """A change: the creation, a transition or the deletion of an instance."""
+    """A change in the feed, such as a creation, transition or deletion."""
 
     position: str
     machine: str
@@ -80,7 +84,11 @@ class Event(TypedDict, total=False):
 
 
 class QuorateError(Exception):
-    """A call that has no result. `applied` says whether any of its attempts was applied: no, unknown or yes. `errors` has the mistakes in a definition."""
+    """A failed call.
+
+    `applied` says whether any attempt took effect: "no", "unknown" or "yes".
+    For an invalid definition, `errors` lists the diagnostics.
+    """
 
     def __init__(self, code: str, detail: str, hint: str = "", applied: str = "no", errors: Sequence[Mapping[str, Any]] = ()) -> None:
         text = f"{code}: {detail}" + (f" ({hint})" if hint else "")
@@ -89,11 +97,14 @@ class QuorateError(Exception):
 
 
 class Client:
-    """A client of one cluster. Several threads may use it.
+    """A thread-safe client for one cluster.
 
-    endpoints: addresses of nodes, by default those in QUORATE_ENDPOINTS, or 127.0.0.1:7480.
-    token: by default QUORATE_TOKEN. certs: a directory with ca.crt, and perhaps tls.crt and tls.key; then connections are encrypted.
-    timeout: seconds for each call with all its attempts.
+    Args:
+        endpoints: Comma-separated node addresses. Defaults to QUORATE_ENDPOINTS or 127.0.0.1:7480.
+        token: A bearer token. Defaults to QUORATE_TOKEN.
+        certs: A directory with ca.crt and optionally tls.crt and tls.key; enables TLS.
+            Defaults to QUORATE_CERTS.
+        timeout: The timeout of each call in seconds, including retries.
     """
 
     def __init__(
@@ -104,15 +115,15 @@ class Client:
         certs: Optional[str] = None,
         timeout: float = 30.0,
     ) -> None:
-        named = endpoints or os.environ.get("QUORATE_ENDPOINTS") or "127.0.0.1:7480"
+        addresses = endpoints or os.environ.get("QUORATE_ENDPOINTS") or "127.0.0.1:7480"
         self._token = token or os.environ.get("QUORATE_TOKEN")
         certs = certs or os.environ.get("QUORATE_CERTS")
         self._tls = ssl.create_default_context(cafile=os.path.join(certs, "ca.crt") if certs else None)
         # Each endpoint is a pair: the text "host:port", and a flag that is true if the connection uses TLS.
-        self._endpoints = [_endpoint(one.strip(), certs is not None) for one in named.split(",") if one.strip()]
+        self._endpoints = [_endpoint(one.strip(), certs is not None) for one in addresses.split(",") if one.strip()]
         for host, encrypted in self._endpoints:
             if self._token and not encrypted and host.rsplit(":", 1)[0] not in ("localhost", "127.0.0.1", "[::1]"):
-                raise ValueError(f"others could read the token on the way to {host}: use https://, and certs")
+                raise ValueError(f"refusing to send the token unencrypted to {host}; use https:// and certs")
         if certs:
             if os.path.exists(os.path.join(certs, "tls.crt")):
                 self._tls.load_cert_chain(os.path.join(certs, "tls.crt"), os.path.join(certs, "tls.key"))
@@ -123,13 +134,13 @@ class Client:
         self._idle: list[collections.deque[tuple[http.client.HTTPConnection, float]]] = [collections.deque() for _ in self._endpoints]
 
     def apply(self, machine: str, definition: str) -> dict[str, Any]:
-        """Applies a definition in TOML."""
+        """Uploads a machine definition in TOML."""
         body = definition.encode()
         return self._call("PUT", f"/v1/machines/{_quoted(machine)}", body, headers={"Content-Type": "application/toml"})
 
     def create(self, machine: str, id: Optional[str] = None, context: Optional[Mapping[str, Any]] = None, *, key: Optional[str] = None) -> Outcome:
         """Creates an instance."""
-        body = _given(id=id, context=context)
+        body = _without_none(id=id, context=context)
         return self._write(f"/v1/machines/{_quoted(machine)}/instances", body, key)
 
     def propose(
@@ -143,16 +154,21 @@ class Client:
         revision: Optional[int] = None,
         key: Optional[str] = None,
     ) -> Outcome:
-        """Proposes an event, or a target state. With `revision` it is rejected if the instance has changed in the meantime."""
+        """Proposes an event, or a target state with `to`.
+
+        With `revision`, the proposal is rejected unless the instance is at that revision.
+        """
         expect = None if revision is None else {"revision": revision}
-        body = _given(event=event, to=to, data=data, expect=expect)
+        body = _without_none(event=event, to=to, data=data, expect=expect)
         return self._write(f"/v1/machines/{_quoted(machine)}/instances/{_quoted(id)}/proposals", body, key)
 
     def propose_all(self, lines: Sequence[Mapping[str, Any]]) -> list[LineResult]:
-        """Many creations and proposals, 1,000 in each request: {"machine", "id", "event"?, ...}. The timeout applies to each 1,000 lines.
+        """Sends many creations and proposals, each {"machine", "id", "event"?, ...}.
 
-        Returns exactly one result for each line, in the same order. Lines with a temporary error or without a response are retried, unless that
-        could reorder the lines of an instance. Raises `QuorateError` only if no line has received a response.
+        Returns one result per line, in order. The lines are split into requests of at most 1,000
+        lines and 256 KiB, and the timeout applies to each. Lines that get a transient error or no
+        response are retried, unless that could reorder the lines of an instance. Raises
+        `QuorateError` only if no line received a response.
         """
         batch = [_Line(line) for line in lines]
         for part in _split(batch):
@@ -160,17 +176,17 @@ class Client:
             if error and not any(line.has_response for line in batch):
                 raise _after_unknown(error) if any(line.unknown for line in part) else error
             # Later lines must not overtake a line that the caller may retry.
-            if error or any(line.failed_temporarily() for line in part):
+            if error or any(line.failed_transiently() for line in part):
                 break
         return [line.final_result() for line in batch]
 
     def get(self, machine: str, id: str) -> Instance:
-        """One instance."""
+        """Reads an instance."""
         return self._call("GET", f"/v1/machines/{_quoted(machine)}/instances/{_quoted(id)}")
 
     def list(self, machine: str, *, state: Optional[str] = None, where: Optional[str] = None, older_than: Optional[str] = None) -> Iterator[dict[str, Any]]:
-        """The instances of a machine, page by page."""
-        query = _given(state=state, where=where, older_than=older_than, limit=1000)
+        """Yields the matching instances of a machine, fetching pages as needed."""
+        query = _without_none(state=state, where=where, older_than=older_than, limit=1000)
         while True:
             page = self._call("GET", f"/v1/machines/{_quoted(machine)}/instances?{urllib.parse.urlencode(query)}")
             yield from page["instances"]
@@ -179,16 +195,20 @@ class Client:
             query["cursor"] = page["cursor"]
 
     def count(self, machine: str) -> dict[str, int]:
-        """The number of instances in each state."""
+        """Counts the instances of a machine by state."""
         return self._call("GET", f"/v1/machines/{_quoted(machine)}/count")["states"]
 
     def take(self, machine: str, state: str, event: str, *, wait: float = 0, where: Optional[str] = None, data: Optional[Mapping[str, Any]] = None) -> Optional[Outcome]:
-        """Moves the instance that has been in a state for the longest time. Waits for one, at most `wait` seconds."""
+        """Proposes `event` to the oldest instance in `state`.
+
+        Waits up to `wait` seconds for one, and returns None if there is none. Raises
+        `QuorateError` if the event is rejected.
+        """
         key, until, after = uuid.uuid4().hex, time.monotonic() + wait, None
-        body, unknown = json.dumps(_given(state=state, event=event, where=where, data=data)).encode(), False
+        body, unknown = json.dumps(_without_none(state=state, event=event, where=where, data=data)).encode(), False
         while True:
             left = min(until - time.monotonic(), 0.8)
-            query = _given(wait=f"{int(left * 1000)}ms" if left > 0.001 else None, after=after)
+            query = _without_none(wait=f"{int(left * 1000)}ms" if left > 0.001 else None, after=after)
             path = f"/v1/machines/{_quoted(machine)}/take?{urllib.parse.urlencode(query)}"
             # All requests of the call share one key, and one commit status.
             call = _Call(self._timeout, unknown=unknown)
@@ -203,26 +223,27 @@ class Client:
             after = taken["after"]  # type: ignore[typeddict-item]
 
     def watch(self, machine: Optional[str] = None, id: Optional[str] = None, *, state: Optional[str] = None, position: Optional[str] = None) -> Iterator[Event]:
-        """All changes from now on, or after a position. If a node fails or ends the stream, this continues on another one, and misses nothing.
+        """Yields every change from now on, or after `position`, across node failures.
 
-        Raises QuorateError with the code `no_answer` if no node has served the feed for the client's timeout, and with the server's code if the watch is
-        refused (`compacted`, `unauthenticated`). To resume, pass the `position` of the last event.
+        Raises `QuorateError` with the code `no_response` if no node serves the feed within the
+        client's timeout, or with the server's code (`compacted`, `unauthenticated`) if the watch
+        is refused. To resume, pass the `position` of the last event.
         """
         failures, failing_since = 0, None
         while True:
             attempted = time.monotonic()
-            query = urllib.parse.urlencode(_given(machine=machine, id=id, state=state, **{"from": position}))
+            query = urllib.parse.urlencode(_without_none(machine=machine, id=id, state=state, **{"from": position}))
             connection = self._connect(self._endpoints[self._first], 15)
             try:
                 connection.request("GET", f"/v1/watch?{query}", headers=self._headers({}))
-                answer = connection.getresponse()
-                if answer.status != 200:
-                    problem = _problem(answer.read())
-                    if answer.status < 500 and answer.status != 429:
+                response = connection.getresponse()
+                if response.status != 200:
+                    problem = _problem(response.read())
+                    if response.status < 500 and response.status != 429:
                         raise problem
                     raise OSError(str(problem))
                 failures, failing_since, attempted = 0, None, None
-                for fields in _events(answer):
+                for fields in _events(response):
                     name, data = fields.get("event", "message"), fields.get("data")
                     if name == "message" and data:
                         change = json.loads(data)
@@ -243,7 +264,7 @@ class Client:
                 # after one attempt at each endpoint, instead of retrying forever.
                 if failures >= len(self._endpoints) and (position is None or time.monotonic() - failing_since >= self._timeout):
                     hint = f"resume from position {position}" if position else ""
-                    raise QuorateError("no_answer", f"the watch cannot connect to any node: {error}", hint) from None
+                    raise QuorateError("no_response", f"the watch cannot connect to any node: {error}", hint) from None
             finally:
                 connection.close()
             self._next()
@@ -265,7 +286,7 @@ class Client:
         return value
 
     def _send_batch(self, part: Sequence[_Line]) -> Optional[QuorateError]:
-        """Sends lines until none of them is to be retried. Returns the error if it has to give up."""
+        """Sends lines until none needs a retry. Returns the error if it gives up."""
         call = _Call(self._timeout, is_batch=True)
         while pending := [line for line in part if line.pending]:
             # Each line keeps track of its own commit status.
@@ -283,11 +304,11 @@ class Client:
                 line.unknown |= call.unknown
                 line.has_response |= number < len(results)
                 line.record(results[number] if number < len(results) else dict(end))
-            if end and not _is_temporary(end):
+            if end and not _is_transient(end):
                 return _error_of(end)
             if any("outcome" in result for result in results):
                 call.rounds = 0
-            failure = end or next((result for result in results if _is_temporary(result)), None)
+            failure = end or next((result for result in results if _is_transient(result)), None)
             if failure:
                 _keep_order(part)
                 self._on_failure(call, response.index, _error_of(failure))
@@ -337,12 +358,12 @@ class Client:
                     self._avoided_until[index] = time.monotonic() + _AVOID_TIME
                 self._avoided_until[attempt.index] = 0.0
                 # Look for the leader: a follower costs one more hop.
-                self._first = (attempt.index + (attempt.leads == "false")) % len(self._endpoints)
+                self._first = (attempt.index + (attempt.is_leader == "false")) % len(self._endpoints)
                 if failure:
                     raise call.error(failure)
                 return attempt
             call.unknown |= bool(in_flight)
-            raise call.error(call.failure or QuorateError("no_answer", f"no node has responded within {self._timeout} s"))
+            raise call.error(call.failure or QuorateError("no_response", f"no node responded within {self._timeout} s"))
         finally:
             for attempt in in_flight.values():
                 attempt.cancel()
@@ -420,7 +441,7 @@ class _Attempt:
     def __init__(self, index: int, connection: http.client.HTTPConnection, timeout: float, request: tuple[str, str, bytes, dict[str, str]], ended: queue.SimpleQueue[_Attempt]) -> None:
         self.index, self.connection = index, connection
         self.status, self.body = 0, bytearray()
-        self.leads: Optional[str] = None
+        self.is_leader: Optional[str] = None
         self.error: Optional[Exception] = None
         #: When a part of a large request was last sent, or a part of a successful response received.
         self.last_progress = -math.inf
@@ -436,11 +457,11 @@ class _Attempt:
             return None, True
         if self.error:
             address = f"{self.connection.host}:{self.connection.port}"
-            return QuorateError("no_answer", f"no response from {address}: {self.error!r}", applied="unknown" if self._socket else "no"), False
+            return QuorateError("no_response", f"no response from {address}: {self.error!r}", applied="unknown" if self._socket else "no"), False
         if self.status < 300 or self.body.startswith(b'{"outcome"'):
             return None, True
         failure = _problem(self.body)
-        return failure, not ((self.status == 429 or self.status >= 500) and _is_temporary(vars(failure)))
+        return failure, not ((self.status == 429 or self.status >= 500) and _is_transient(vars(failure)))
 
     def cancel(self) -> None:
         self._cancelled = True
@@ -471,7 +492,7 @@ class _Attempt:
             return
         self.connection.request(method, path, body if len(body) <= _BLOCK_BYTES else self._blocks(body), {**headers, "Content-Length": str(len(body))})
         with self.connection.getresponse() as response:
-            self.status, self.leads = response.status, response.getheader("Quorate-Is-Leader")
+            self.status, self.is_leader = response.status, response.getheader("Quorate-Is-Leader")
             while data := response.read1(_BLOCK_BYTES):
                 self.body += data
                 if self.status < 300:
@@ -500,15 +521,15 @@ class _Line:
             result = _fields(QuorateError(result["code"], result["detail"]))
         self.unknown |= result.get("applied") == "unknown"
         self.result = result
-        self.pending = self.failed_temporarily()
+        self.pending = self.failed_transiently()
 
     def give_up(self, error: QuorateError) -> None:
         self.unknown |= error.applied != "no"
-        if self.result is None or not _is_temporary(vars(error)):
+        if self.result is None or not _is_transient(vars(error)):
             self.result = _fields(error)
 
-    def failed_temporarily(self) -> bool:
-        return self.result is not None and _is_temporary(self.result)
+    def failed_transiently(self) -> bool:
+        return self.result is not None and _is_transient(self.result)
 
     def final_result(self) -> Any:
         if self.result is None:
@@ -555,7 +576,7 @@ def _keep_order(lines: Sequence[_Line]) -> None:
             decided_later.add(line.instance)
     for line in lines:
         line.pending &= line.instance not in given_up
-        if not line.pending and line.failed_temporarily():
+        if not line.pending and line.failed_transiently():
             given_up.add(line.instance)
 
 
@@ -565,8 +586,8 @@ def _parse_batch(response: _Attempt, sent: int) -> tuple[list[dict[str, Any]], d
     Raises if a line number or the end line is wrong, because then no result can be trusted to belong to its line.
     """
     results: list[dict[str, Any]] = []
-    end = _fields(QuorateError("no_answer", f"the response was cut: {response.error or 'it has no end line'}", applied="unknown"))
-    # The text after the last line break was cut.
+    end = _fields(QuorateError("no_response", f"truncated response: {response.error or 'missing end line'}", applied="unknown"))
+    # The text after the last line break is truncated.
     for text in response.body.split(b"\n")[:-1]:
         value = _json_object(text) or {}
         if value.pop("line", None) == len(results) + 1 <= sent:
@@ -575,7 +596,7 @@ def _parse_batch(response: _Attempt, sent: int) -> tuple[list[dict[str, Any]], d
             end = value.get("error", {})
             break
         else:
-            raise QuorateError("invalid_response", f"after {len(results)} responses to {sent} lines came {bytes(text[:200])!r}", applied="unknown")
+            raise QuorateError("invalid_response", f"unexpected line after {len(results)} of {sent} results: {bytes(text[:200])!r}", applied="unknown")
     return results, end if len(results) < sent else {}
 
 
@@ -598,8 +619,8 @@ _BLOCK_BYTES = 16 << 10
 _TRANSIENT = {"overloaded", "no_leader", "disk_full", "stopping", "not_ready", "removed", "timed_out", "internal"}
 
 
-def _is_temporary(problem: Mapping[str, Any]) -> bool:
-    return problem.get("applied") in ("no", "unknown") and (problem.get("code") in _TRANSIENT or problem.get("code") == "no_answer")
+def _is_transient(problem: Mapping[str, Any]) -> bool:
+    return problem.get("applied") in ("no", "unknown") and (problem.get("code") in _TRANSIENT or problem.get("code") == "no_response")
 
 
 def _is_unlogged_rejection(outcome: Mapping[str, Any]) -> bool:
@@ -611,7 +632,7 @@ def _after_unknown(error: QuorateError) -> QuorateError:
     """The error to report if an earlier attempt may have been applied."""
     if error.applied != "no":
         return error
-    detail = f"an earlier attempt may have been applied (last failure: {error.detail})"
+    detail = f"an earlier attempt may have been applied (last error: {error.detail})"
     return QuorateError(error.code, detail, "read the state, or retry with the same key", "unknown", error.errors)
 
 
@@ -635,13 +656,13 @@ def _error_of(problem: Mapping[str, Any]) -> QuorateError:
     try:
         return QuorateError(problem["code"], problem["detail"], problem["hint"], problem["applied"], problem.get("errors", ()))
     except (KeyError, TypeError):
-        return QuorateError("no_answer", "this is no answer of Quorate", applied="unknown")
+        return QuorateError("no_response", "the response is not from a Quorate node", applied="unknown")
 
 
 def _endpoint(text: str, encrypted: bool) -> tuple[str, bool]:
     scheme, _, host = text.rstrip("/").rpartition("://")
     if scheme not in ("", "http", "https"):
-        raise ValueError(f"only http:// and https:// are known: {text}")
+        raise ValueError(f"only http:// and https:// are supported: {text}")
     has_port = ":" in host.rsplit("]", 1)[-1]
     return host if has_port else f"{host}:7480", scheme == "https" if scheme else encrypted
 
@@ -650,5 +671,5 @@ def _quoted(text: str) -> str:
     return urllib.parse.quote(text, safe="")
 
 
-def _given(**fields: Any) -> dict[str, Any]:
+def _without_none(**fields: Any) -> dict[str, Any]:
     return {name: value for name, value in fields.items() if value is not None}

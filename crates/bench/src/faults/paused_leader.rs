@@ -130,14 +130,14 @@ impl Writer {
             let outcome = match &mut self {
                 Writer::Rust(client) => {
                     let create = CreateInstance { id: Some(id), ..CreateInstance::default() };
-                    json!({ "answer": runtime.block_on(client.create("lifecycle", &create, &WriteOptions::default()))? })
+                    json!({ "result": runtime.block_on(client.create("lifecycle", &create, &WriteOptions::default()))? })
                 }
                 Writer::Driver(driver) => {
                     let call = json!({ "call": "create", "machine": "lifecycle", "id": id });
                     serde_json::from_str::<Value>(&driver.ask(&call.to_string())?)?
                 }
             };
-            ensure!(outcome["answer"]["outcome"] == "created", "{outcome}");
+            ensure!(outcome["result"]["outcome"] == "created", "{outcome}");
             (longest, last) = (longest.max(last.elapsed()), Instant::now());
             std::thread::sleep(THINK_TIME);
         }

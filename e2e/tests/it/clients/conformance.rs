@@ -72,7 +72,7 @@ impl Driver {
         stdout.read_line(&mut line).expect("the driver writes");
         let answer: Value =
             serde_json::from_str(&line).unwrap_or_else(|_| panic!("{call} is answered {line:?}"));
-        answer.get("answer").or(answer.get("error")).cloned().expect("one of both")
+        answer.get("result").or(answer.get("error")).cloned().expect("one of both")
     }
 }
 

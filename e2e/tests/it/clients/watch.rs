@@ -83,5 +83,5 @@ fn check(language: &str, command: &mut Command) {
     create(&cluster, "later");
     assert_eq!(next(), "later");
     (0..3).for_each(|node| cluster.kill(node).expect("it runs"));
-    assert_eq!(next(), "no_answer");
+    assert_eq!(next(), "no_response");
 }

@@ -120,10 +120,10 @@ mod tests {
     }
 
     #[test]
-    fn the_reason_names_the_leader_and_the_nodes_that_are_not_reached() {
+    fn the_reason_names_the_leader_and_unreachable_nodes() {
         let cut_off = status(None, &[3], &[1, 2]);
         let text = reason(&[Ok(cut_off.clone()), Ok(status(None, &[1, 2], &[3]))]);
-        assert!(text.starts_with("there is no leader, but 2 of 3 voters can"), "{text}");
+        assert!(text.starts_with("there is no leader, but 2 of 3 voters are reachable"), "{text}");
         assert!(
             text.ends_with("; node 3 is running, but the other nodes cannot reach it: refused"),
             "{text}"
@@ -132,9 +132,9 @@ mod tests {
         assert_eq!(text, "node 2 is the leader but has not responded yet");
     }
 
-    /// Regression test: the message said "node 2 is the leader but has not responded yet" about a dead leader, before the other nodes had noticed its failure.
+    /// Regression test: a dead leader was reported as slow until the other nodes noticed its failure.
     #[test]
-    fn a_leader_that_is_not_reached_does_not_lead() {
+    fn an_unreachable_leader_is_reported_as_such() {
         let text = reason(&[Ok(status(Some(2), &[1, 3], &[2]))]);
         assert!(text.starts_with("the leader, node 2, is not responding"), "{text}");
         assert!(!text.contains("is the leader but"), "{text}");

@@ -110,7 +110,7 @@ fn tokens_never_leak_into_files_or_output() {
     }
     let (ca, own, data) = (ca_alone(Path::new(&certs)), at("certs/node-1"), at("data"));
     let operators = "access.operators=ops";
-    quorate(&["server", "--data-dir", &data, "--set", operators]).check(2, &["err:set tls.certs too"]);
+    quorate(&["server", "--data-dir", &data, "--set", operators]).check(2, &["err:requires tls.certs"]);
     let flags = ["--data-dir", &data, "--certs", &own, "--set", operators, "--log-level", "debug"];
     let server = Server::start(&flags);
     let with = |client: &str, arguments: &[&str]| {

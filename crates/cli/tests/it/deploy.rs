@@ -140,11 +140,7 @@ fn a_node_with_certificates_answers_the_probes_and_the_health_check_of_the_image
     let check: Vec<String> = serde_json::from_str(&format!("[{check}")).expect("a list of arguments");
     let check = [&["--certs", &own][..], &check.iter().map(String::as_str).collect::<Vec<_>>()].concat();
     server.run(&check).check(0, &["out:n1"]);
-    // The Dockerfile must use the build command that docs/tracing.md gives for releases.
-    let page = include_str!("../../../../docs/tracing.md");
-    let build =
-        page.lines().find(|line| line.starts_with("cargo build ")).and_then(|line| line.split_once("  "));
-    assert!(image.contains(build.expect("the page has the command").0), "the image is built in another way");
+    assert!(image.contains("cargo build --locked --profile dist"), "the image must be a release build");
 }
 
 /// The status of the answer to `GET path` over TLS.

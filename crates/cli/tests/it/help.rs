@@ -74,7 +74,7 @@ fn invalid_values_are_usage_errors() {
             &["propose", "a/b", "start", "--data", r#"{"n":[1,99999999999999999999]}"#],
             "--data: n[1]: the number",
         ),
-        (&["propose", "a/b", "start", "--key", ""], "'--key <KEY>': it has 0 bytes"),
+        (&["propose", "a/b", "start", "--key", ""], "'--key <KEY>': must have 1 to 64 bytes"),
         (&["propose", "a/b", "start", "--key", "größe"], "'größe' for '--key <KEY>': may contain only ASCII"),
         (&["get", "über/b"], "only ASCII letters"),
         (&["server", "--set", "listen.apo=127.0.0.1:0"], "listen.api"),

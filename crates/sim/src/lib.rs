@@ -1,13 +1,16 @@
-//! quorate-sim: a whole cluster in one thread, driven by one seed, in virtual time.
+//! A deterministic simulator for Quorate: a whole cluster in one thread, in virtual time, driven by one seed.
 //!
-//! The simulator runs production code unchanged: [`quorate_raft::raft::Raft`] inside `quorate_replica::Replica`, the write-ahead log, the applier
-//! with its sessions, and the message codec. Only the async runtime, the disk and the network are simulated. The simulated disk can lose unsynced
-//! data in a crash.
+//! The simulator runs the production Raft core, replica, write-ahead log, applier and codecs unchanged. It replaces only the async runtime, the disk and the network, and uses no real clocks, threads, sockets or files. A seed therefore gives the same run on every platform.
 //!
-//! A simulated run knows nothing of wall clocks, threads, sockets, real files, or the order of a hash map. So the same seed gives exactly the same
-//! run on every machine. Repeat a failing run with `quorate-sim replay --seed S`.
+//! To test your own state machine, you only need [`Simulation`]. The modules are the parts of the simulator:
 //!
-//! To test your own state machine, you only need [`Simulation`].
+//! - [`world`]: one run, with its event queue, network and trace
+//! - [`disk`]: a disk that loses unsynced data in a crash and injects I/O faults
+//! - [`node`]: the production code of one node, driven by events
+//! - [`workload`]: clients, and the state machines that they write to
+//! - [`faults`]: crashes, partitions, clock jumps, corruption and more
+//! - [`check`]: the safety and liveness properties
+//! - [`runner`]: the settings that a seed chooses, and the outcome of a run
 
 pub mod check;
 pub mod disk;

@@ -37,7 +37,7 @@ impl Rng {
     /// # Panics
     /// If `bound` is zero.
     pub fn below(&mut self, bound: u64) -> u64 {
-        assert!(bound > 0, "no number is below zero");
+        assert!(bound > 0, "the bound must be positive");
         // Scale a random 64-bit number to `0..bound`: multiply it by `bound` and keep the high 64 bits. The bias of `bound` / 2^64 is negligible.
         let wide = u128::from(self.next_u64()) * u128::from(bound);
         u64::try_from(wide >> 64).expect("the high half of a 128-bit product has 64 bits")
@@ -48,8 +48,8 @@ impl Rng {
     /// # Panics
     /// If `low` is above `high`, or the range has 2^64 numbers.
     pub fn between(&mut self, low: u64, high: u64) -> u64 {
-        assert!(low <= high, "a range has its lower end first");
-        low + self.below((high - low).checked_add(1).expect("ranges of the simulator are far below 2^64"))
+        assert!(low <= high, "low must not exceed high");
+        low + self.below((high - low).checked_add(1).expect("the range must have fewer than 2^64 values"))
     }
 
     /// True in `per_mille` of 1,000 draws.

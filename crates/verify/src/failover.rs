@@ -12,7 +12,7 @@ use quorate_sim::world::trace::TraceMode;
 /// an entry, in thousandths of the shortest election timeout.
 ///
 /// # Errors
-/// A rule that was broken, or no commit within [`MAX_TIMEOUTS`] election timeouts.
+/// The first violation, or no commit within [`MAX_TIMEOUTS`] election timeouts.
 pub fn measure(seed: u64, nodes: u64) -> Result<u64, Violation> {
     let mut world = World::with_profile(seed, Profile { nodes, ..profile(seed) }, TraceMode::Off);
     world.begin()?;

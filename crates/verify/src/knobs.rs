@@ -1,5 +1,4 @@
-//! Knobs: the limits and fault rates that a seed chooses, each with a default (plain) value. Shrinking resets the knobs that a failing
-//! run does not need, so the remaining knobs explain the failure.
+//! Knobs are the limits and fault rates that a seed chooses, each with a default value. Shrinking resets the knobs that a failure does not need, so the remaining ones help to explain it.
 
 use quorate_sim::runner::profile::{FaultRates, Limits, Profile};
 
@@ -24,7 +23,7 @@ impl Knob {
     pub fn reset(self, profile: &mut Profile) {
         let plain = plain(profile);
         (self.take)(profile, &plain);
-        assert!((self.same)(profile, &plain), "a knob that was turned stands where it was turned to");
+        assert!((self.same)(profile, &plain), "the knob was reset");
     }
 
     /// Whether this setting in `profile` differs from its default.

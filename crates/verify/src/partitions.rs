@@ -18,7 +18,7 @@ use quorate_sim::world::trace::TraceMode;
 pub enum Partition {
     /// Only the links to and from one follower work. The leader has lost its quorum, and only that follower can win an election.
     QuorumLoss,
-    /// Each node hears its two neighbours in a chain, and the leader is at one end of it.
+    /// Each node reaches its two neighbours in a chain, and the leader is at one end of it.
     Chained,
     /// The leader is isolated. Among the followers, only the links to and from one node work.
     Constrained,
@@ -38,7 +38,7 @@ impl Partition {
             Partition::QuorumLoss => "quorum loss",
             Partition::Chained => "chained",
             Partition::Constrained => "constrained",
-            Partition::ConstrainedBehind => "constrained, behind",
+            Partition::ConstrainedBehind => "constrained, lagging",
         }
     }
 
@@ -46,7 +46,7 @@ impl Partition {
     /// new entry is committed within [`MAX_TIMEOUTS`] timeouts.
     ///
     /// # Errors
-    /// A rule that was broken.
+    /// The first violation.
     pub fn measure(self, seed: u64) -> Result<Option<u64>, Violation> {
         let mut world = World::with_profile(seed, profile(seed), TraceMode::Off);
         let mut rng = Rng::stream(seed, self.name());
@@ -57,7 +57,7 @@ impl Partition {
             world.advance_for(TICK_US)?;
             leader = world.leader();
         }
-        let leader = leader.expect("it was awaited");
+        let leader = leader.expect("a leader was elected");
         let mut others: Vec<NodeId> =
             world.env.nodes.iter().copied().filter(|node| *node != leader).collect();
         for place in 1..others.len() {

@@ -204,8 +204,8 @@ impl fmt::Display for RunSize {
         let RunSize { nodes, clients, operations, faults, knobs, at_us, until_us: _, events } = self;
         write!(
             f,
-            "{nodes} nodes, {clients} clients, {operations} operations of the busiest, {} faults, {} knobs [{}], {events} events, \
-             broken after {}.{:06} s",
+            "{nodes} nodes, {clients} clients, {operations} operations per client, {} faults, {} knobs [{}], {events} events, \
+             failed after {}.{:06} s",
             faults.len(),
             knobs.len(),
             knobs.join(" "),

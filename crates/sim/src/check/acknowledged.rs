@@ -22,7 +22,7 @@ struct Received {
     /// The follower's acknowledgements at the start of the leader's turn at `turn_us`. The leader may build a heartbeat before it processes the
     /// responses of that turn. So the heartbeats of that turn are checked against this field.
     before: Acks,
-    /// The time of the turn in which the leader received the last answer, in microseconds.
+    /// The time of the turn in which the leader received the last response, in microseconds.
     turn_us: u64,
     /// The round of the last heartbeat to the follower, and the entry that this heartbeat must report as acknowledged.
     expected: (u64, EntryId),
@@ -99,7 +99,7 @@ impl Acknowledged {
             return Ok(());
         }
         let what = format!("{leader} names {held} to {to}, which has acknowledged {last} in {term}");
-        Err(Violation::safety("a heartbeat names the last entry that the follower has acknowledged", what))
+        Err(Violation::safety("a heartbeat carries the follower's last acknowledged entry", what))
     }
 
     /// A heartbeat tells a follower the last entry that this follower has acknowledged. Returns the expected entry for the heartbeat of `round` to

@@ -34,11 +34,11 @@ impl Applied {
         let through = self.through(node);
         if last.index <= through {
             let what = format!("{node} applied {through} and restored {last}");
-            return Err(Violation::safety("a state is never replaced by an older one", what));
+            return Err(Violation::safety("a snapshot never moves the applied index back", what));
         }
         if logs.durable(node).get(position(last.index)) != Some(&last) {
             let what = format!("{node} restored {last}");
-            return Err(Violation::safety("log and snapshot meet before the state is replaced", what));
+            return Err(Violation::safety("a snapshot is restored only after its install is durable", what));
         }
         self.through.insert(node, last.index);
         Ok(())
@@ -76,13 +76,13 @@ impl Applied {
             }
             if logs.durable(node).get(position(entry.id.index)) != Some(&entry.id) {
                 return broken(
-                    "nothing is applied before it is on the node's own disk",
+                    "an entry is applied only after it is durable locally",
                     format!("{node} applied {}", entry.id),
                 );
             }
             if !logs.is_known(entry) {
                 return broken(
-                    "the entry that is applied is the entry that was written",
+                    "an applied entry matches the written entry",
                     format!("{node} applied another command under {}", entry.id),
                 );
             }
@@ -102,7 +102,7 @@ impl Applied {
             return Ok(());
         }
         Err(Violation::safety(
-            "equal states at equal indices",
+            "states are equal at equal indexes",
             format!("{node} and {first} differ after applying {index}"),
         ))
     }

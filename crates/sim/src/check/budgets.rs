@@ -28,8 +28,7 @@ struct Held {
 }
 
 impl Budgets {
-    /// Two simulated processes can run with the same id `node`, but only one is tracked at a time. Swaps the data of the tracked process with the
-    /// saved data of the untracked process.
+    /// See `Checks::switch_process`.
     pub(super) fn switch_process(&mut self, node: NodeId) {
         self.led.switch_process(node);
     }
@@ -83,7 +82,7 @@ impl Budgets {
         let over = budgets.into_iter().find(|(_, bytes, most)| most.is_some_and(|most| *bytes > most));
         over.map_or(Ok(()), |(what, bytes, most)| {
             let what = format!("{} holds {bytes} bytes {what}, of at most {most:?}", held.node);
-            Err(Violation::safety("what a node holds for others is bounded in bytes", what))
+            Err(Violation::safety("buffered bytes stay within their limits", what))
         })
     }
 }

@@ -71,11 +71,11 @@ impl Calm {
                 "{leaders} leaders by {now_us} us, {} are explained; now one leads: {leads}",
                 self.max_leaders
             );
-            return Err(Violation::liveness("a returning node costs no leader", what));
+            return Err(Violation::liveness("a returning follower causes no election", what));
         }
         if now_us - self.moved_us > max_pause_us {
             let what = format!("nothing was committed from {} us to {now_us} us", self.moved_us);
-            return Err(Violation::liveness("returns and transfers stop no write", what));
+            return Err(Violation::liveness("restarts and transfers do not stall writes", what));
         }
         Ok(())
     }

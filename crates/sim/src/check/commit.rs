@@ -21,8 +21,7 @@ pub struct Commits {
 }
 
 impl Commits {
-    /// Two simulated processes can run with the same id `node`, but only one is tracked at a time. Swaps the data of the tracked process with the
-    /// saved data of the untracked process.
+    /// See `Checks::switch_process`.
     pub(super) fn switch_process(&mut self, node: NodeId) {
         self.seen.switch_process(node);
         self.refused.switch_process(node);
@@ -82,7 +81,7 @@ impl Commits {
         if led && seen.leads {
             return Err(Violation::safety(
                 "leader append-only",
-                format!("{node} leads {} and cut its log from {first}", seen.term),
+                format!("{node} leads {} and truncated its log from {first}", seen.term),
             ));
         }
         // A leader holds all entries that were committed in its own term or earlier. It must never make a follower truncate these entries.
@@ -98,8 +97,8 @@ impl Commits {
         });
         match lost {
             Some(id) => Err(Violation::safety(
-                "a committed entry is never cut from a log",
-                format!("{node} in {} cut {id}", seen.term),
+                "a committed entry is never truncated",
+                format!("{node} in {} truncated {id}", seen.term),
             )),
             None => Ok(()),
         }
@@ -127,7 +126,7 @@ impl Commits {
         let before = self.seen.get(&node).map_or(Index(0), |before| before.commit);
         if last.index <= before && !is_repair {
             return Err(Violation::safety(
-                "a newer snapshot wins, an older one is refused",
+                "an outdated snapshot is never installed",
                 format!("{node} had committed {before} and installs {last}"),
             ));
         }
@@ -138,8 +137,8 @@ impl Commits {
         let behind = log.get(position(last.index) + 1..).unwrap_or(&[]);
         match behind.iter().find(|id| self.entry(id.index) == Some(**id)) {
             Some(id) => Err(Violation::safety(
-                "a committed entry is never cut from a log",
-                format!("{node} in {} cut {id} behind the snapshot up to {last}", seen.term),
+                "a committed entry is never truncated",
+                format!("{node} in {} truncated {id} after the snapshot up to {last}", seen.term),
             )),
             None => Ok(()),
         }
@@ -162,7 +161,7 @@ impl Commits {
             && (before.term > seen.term || before.commit > seen.commit)
         {
             let what = format!("{before:?} became {seen:?}");
-            return Err(Violation::safety("term and commit index never go back", what));
+            return Err(Violation::safety("term and commit index never decrease", what));
         }
         let log = logs.written(seen.node);
         if seen.commit > last_index(log) {
@@ -191,7 +190,7 @@ impl Commits {
         let newest = log[position(seen.commit)];
         if seen.leads && newest.term != seen.term {
             return Err(Violation::safety(
-                "a leader commits by counting only entries of its own term (thesis 3.6.2)",
+                "a leader commits only entries of its own term by counting (thesis 3.6.2)",
                 format!("{} leads {} and committed {newest}", seen.node, seen.term),
             ));
         }
@@ -227,7 +226,7 @@ fn check_quorum(
     }
     let holders: Vec<NodeId> = in_force().flat_map(Membership::members).filter(|node| holds(*node)).collect();
     Err(Violation::safety(
-        "what is committed is durable on a quorum of the members in force",
+        "committed entries are durable on a quorum of the current membership",
         format!(
             "{} committed {id}, durable on {holders:?} of {:?}",
             seen.node,

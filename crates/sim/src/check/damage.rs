@@ -61,16 +61,16 @@ impl Damage {
             Message::AppendResponse { matched } => {
                 let through = self.lost.keys().next().map_or(Index(u64::MAX), |first| first.prev());
                 let through = if self.lost_snapshot.is_some() { Index(0) } else { through };
-                ("nothing behind a damaged entry is acknowledged", *matched <= through)
+                ("no entry after a damaged entry is acknowledged", *matched <= through)
             }
             Message::AppendRequest { entries, .. }
             | Message::RepairResponse { entries, .. }
             | Message::VoteCatchUp { entries, .. } => {
                 let whole = entries.iter().all(|entry| !self.is_lost(entry.id));
-                ("no damaged entry is given to others", whole)
+                ("no damaged entry is sent", whole)
             }
             // A node with damaged entries must not request votes. Pre-vote requests are allowed, because they promise nothing.
-            Message::VoteRequest { .. } => ("a damaged node does not stand for election", false),
+            Message::VoteRequest { .. } => ("a damaged node does not campaign", false),
             Message::VoteResponse { .. }
             | Message::PreVoteRequest { .. }
             | Message::PreVoteResponse { .. }

@@ -10,8 +10,7 @@ use super::violation::Violation;
 pub(super) struct DiskFullLeaders(ByNode<(Term, u64)>);
 
 impl DiskFullLeaders {
-    /// Two simulated processes can run with the same id `node`, but only one is tracked at a time. Swaps the data of the tracked process with the
-    /// saved data of the untracked process.
+    /// See `Checks::switch_process`.
     pub(super) fn switch_process(&mut self, node: NodeId) {
         self.0.switch_process(node);
     }
@@ -36,7 +35,7 @@ impl DiskFullLeaders {
         // the leader to step down.
         if passed > 2 * timeout_ticks {
             return Err(Violation::safety(
-                "a leader whose disk is full gives way",
+                "a leader with a full disk steps down",
                 format!("{node} leads {term} and has been full for {passed} ticks"),
             ));
         }

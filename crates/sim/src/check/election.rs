@@ -28,7 +28,7 @@ impl Elections {
             None => Ok(true),
             Some(known) if known == node => Ok(false),
             Some(known) => Err(Violation::safety(
-                "election safety (one leader in a term)",
+                "election safety (one leader per term)",
                 format!("{node} leads {term}, which {known} led already"),
             )),
         }
@@ -38,7 +38,7 @@ impl Elections {
     pub(super) fn on_vote(&mut self, node: NodeId, term: Term, candidate: NodeId) -> Result<(), Violation> {
         match self.votes.insert((node, term), candidate) {
             Some(known) if known != candidate => Err(Violation::safety(
-                "one vote of a node in a term",
+                "a node votes once per term",
                 format!("{node} voted for {known} and then for {candidate} in {term}"),
             )),
             Some(_) | None => Ok(()),

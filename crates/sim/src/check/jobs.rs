@@ -102,14 +102,14 @@ impl Jobs {
     /// Checks an entry that a node has applied. The first node to apply it is compared with the model; later nodes are compared with the first.
     ///
     /// # Errors
-    /// When the answer, the jobs or the events differ from those of the model.
+    /// When the response, the jobs or the events differ from those of the model.
     pub(crate) fn on_applied(&mut self, observed: &Observed) -> Result<(), Violation> {
         if observed.index <= self.through {
             return self.check_feed(observed);
         }
         self.through = observed.index;
         let now_ms = observed.now_ms;
-        let broken = |what| Err(Violation::safety("a declared machine decides as a plain model does", what));
+        let broken = |what| Err(Violation::safety("a declared machine matches the reference model", what));
         self.changes.clear();
         match &observed.command {
             None => self.time_out_all(now_ms),
@@ -138,7 +138,7 @@ impl Jobs {
             expected.sort_by(by_id);
             if found != expected {
                 let what = format!("{}: {found:?}, and not {expected:?}", observed.index);
-                return Err(Violation::safety("the feed has each change once", what));
+                return Err(Violation::safety("the feed contains each change once", what));
             }
             self.feed.extend(events.iter().cloned());
         }
@@ -525,7 +525,7 @@ fn define(version: u64) -> Command {
         {migration}
         "#
     );
-    let definition = parse(&text, Format::Toml).definition.expect("the text has no faults");
+    let definition = parse(&text, Format::Toml).definition.expect("the definition is valid");
     Command::Define { canonical_json: definition.canonical_json().to_owned(), hash: definition.hash() }
 }
 

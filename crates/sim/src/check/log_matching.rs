@@ -83,7 +83,7 @@ struct Shadow {
     durable: Vec<EntryId>,
     /// The synced term and vote, which must survive a crash.
     hard_state: HardState,
-    /// Whether the node's flag `behind` (it has lost acknowledged data) has reached the disk since the node last set the flag.
+    /// Whether the node's `rolled_back` flag (it has lost acknowledged data) has reached the disk since the node last set the flag.
     noted_behind: bool,
     /// Writes that were asked for and are not durable yet, oldest first.
     pending: VecDeque<SeenWrite>,
@@ -225,7 +225,7 @@ impl Logs {
             || self.shadows.get(&other_process(node)).is_some_and(matches)
     }
 
-    /// Checks a write that clears the flag `behind`:
+    /// Checks a write that clears the `rolled_back` flag:
     /// - The node must again hold all entries that were durable on it.
     /// - If the node has already voted in the write's term, the write must contain a vote, so that the node cannot vote again.
     fn check_caught_up(&self, node: NodeId, write: &Write) -> Result<(), Violation> {
@@ -243,7 +243,7 @@ impl Logs {
         }
         let had: Vec<_> = self.promised(node).map(|(log, hard_state)| (log.last(), hard_state)).collect();
         let what = format!("{node} ends at {:?} with {requested:?}, and had {had:?}", shadow.durable.last());
-        Err(Violation::safety("a node is behind until it holds all again that it promised to keep", what))
+        Err(Violation::safety("a rolled-back node rejoins only after it has recovered its data", what))
     }
 
     /// Whether the entry `id` is durable on `node`, or was durable before the node's disk was replaced by an older copy.
@@ -276,7 +276,7 @@ impl Logs {
             let is_lost = shadow.damage.as_ref().is_some_and(|damage| damage.is_lost(entry.id));
             if !matches || !is_lost {
                 let what = format!("{node} repairs {}, in the log: {matches}, lost: {is_lost}", entry.id);
-                return Err(Violation::safety("only what is lost is repaired", what));
+                return Err(Violation::safety("only damaged entries are repaired", what));
             }
             record_entry(&mut self.known, node, before(&shadow.written, entry.id.index), entry)?;
         }
@@ -305,7 +305,7 @@ impl Logs {
         if !shadow.holds_refused(write) {
             overwrite(&mut shadow.written, &seen.entries);
         }
-        // If this write sets the flag `behind` again, the node has detected a new loss of data. The flag then counts as durable only after this write
+        // If this write sets the `rolled_back` flag again, the node has detected a new loss of data. The flag then counts as durable only after this write
         // is synced.
         let is_lost_anew = write.hard_state.is_some_and(|requested| requested.rolled_back)
             && !shadow.requested().rolled_back;
@@ -347,7 +347,7 @@ impl Logs {
             if let Some(hard_state) = write.hard_state {
                 if goes_back(shadow.hard_state, hard_state) {
                     return Err(Violation::safety(
-                        "term and vote never go back",
+                        "term and vote never regress",
                         format!("{node} went from {:?} to {hard_state:?}", shadow.hard_state),
                     ));
                 }
@@ -370,7 +370,7 @@ impl Logs {
             && let Some(entry) = entries.iter().find(|entry| !self.is_known(entry))
         {
             let what = format!("{} gives another entry as {}", envelope.from, entry.id);
-            return Err(Violation::safety("what is given back is what was lost", what));
+            return Err(Violation::safety("a repair returns the original entry", what));
         }
         let hard_state = shadow.hard_state;
         let durable = match envelope.message {
@@ -385,7 +385,7 @@ impl Logs {
                     || hard_state.term == envelope.term && last_index(&shadow.durable) >= matched
             }
             // A report of lost data makes the leader discard the node's acknowledgements. Before the node sends the report, its
-            // flag `behind` must be durable, so that the node still knows of the loss after a crash.
+            // `rolled_back` flag must be durable, so that the node still knows of the loss after a crash.
             Message::HeartbeatResponse { rollback_id: loss, .. } => loss == 0 || shadow.noted_behind,
             Message::VoteResponse { granted: false, .. }
             | Message::PreVoteRequest { .. }
@@ -403,7 +403,7 @@ impl Logs {
             return Ok(());
         }
         Err(Violation::safety(
-            "no message before its durability",
+            "no message is sent before its data is durable",
             format!(
                 "{} sent {:?} of {} with {hard_state:?} and {} durable entries",
                 envelope.from,
@@ -433,9 +433,9 @@ impl Logs {
         let first_start = shadow.durable.is_empty();
         if !first_start && !could_recover(shadow, hard_state, &recovered) {
             return Err(Violation::safety(
-                "what is durable survives a crash, in the order of writes",
+                "durable writes survive a crash, in order",
                 format!(
-                    "{node} had {:?} and {} durable entries (last {:?}), {} writes under way, and came back with \
+                    "{node} had {:?} and {} durable entries (last {:?}), {} pending writes, and came back with \
                      {hard_state:?} and {} entries (last {:?})",
                     shadow.hard_state,
                     shadow.durable.len(),
@@ -504,7 +504,7 @@ fn record_entry(known: &mut Known, node: NodeId, prev: EntryId, entry: &Entry) -
             Ok(())
         }
         Some(before) if before != now => Err(Violation::safety(
-            "log matching (one id names one entry with one predecessor)",
+            "log matching (equal ids imply equal entries and predecessors)",
             format!("{node} holds another entry under {}, or after {prev} and not {}", entry.id, before.0),
         )),
         Some(_) => Ok(()),

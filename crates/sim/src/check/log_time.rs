@@ -73,7 +73,7 @@ impl LogTime {
                 let by_ms = entry.timestamp_ms - reached;
                 let what =
                     format!("{} gave {} a time {by_ms} ms ahead: {:?}", seen.node, entry.id, self.shown);
-                return Err(Violation::safety("the time of the log stays with a quorum's clocks", what));
+                return Err(Violation::safety("log time stays close to the clocks of a quorum", what));
             }
             self.start_ms = self.start_ms.max(start_ms);
             self.newest_ms = self.newest_ms.max(entry.timestamp_ms);
@@ -88,7 +88,7 @@ impl LogTime {
             Some(entry_ms) if time_ms < *entry_ms => {
                 let what = format!("{node} reads at {time_ms} ms, and {last} was created at {entry_ms} ms");
                 Err(Violation::safety(
-                    "the time of a read is not before that of the entries that it sees",
+                    "a read is not timestamped before the entries that it sees",
                     what,
                 ))
             }

@@ -110,7 +110,7 @@ impl Members {
         }
         let in_force: Vec<&Membership> = self.in_force(node).collect();
         Err(Violation::safety(
-            "a leader is elected by a quorum of the members in force",
+            "a leader is elected by a quorum of the current membership",
             format!("{node} leads {term} without the votes of a quorum of {in_force:?}"),
         ))
     }
@@ -139,14 +139,14 @@ fn check_change(
     };
     if known.index > seen.commit {
         return Err(Violation::safety(
-            "one change of members at a time (thesis 4.1)",
+            "one membership change at a time (thesis 4.1)",
             format!("{} wrote {id} and had committed {}, before {known}", seen.node, seen.commit),
         ));
     }
     let newest_committed = seen.commit.0.checked_sub(1).and_then(|_| log.get(position(seen.commit)));
     if newest_committed.is_none_or(|newest| newest.term < seen.term) {
         return Err(Violation::safety(
-            "no change of members before an entry of the own term is committed (the bug of 2015)",
+            "no membership change before the leader commits in its term",
             format!("{} wrote {id} with {newest_committed:?} committed", seen.node),
         ));
     }
@@ -162,7 +162,7 @@ fn check_change(
     let reused =
         after.members().difference(&before.members()).find(|node| node.get() <= before.highest_id()).copied();
     match reused {
-        Some(node) => Err(Violation::safety("an id is given once", format!("{id} gives {node} again"))),
+        Some(node) => Err(Violation::safety("a node id is never reused", format!("{id} gives {node} again"))),
         None => Ok(()),
     }
 }

@@ -110,14 +110,14 @@ impl Checks {
         self.rejoins.on_cluster(node, cluster, is_new)
     }
 
-    /// A node lost all that it stored. What it promised before still counts, but it cannot be held to it.
+    /// Records that a node's disk was wiped. Its earlier votes and acknowledgements still count, but it need not remember them.
     pub fn on_wipe(&mut self, node: NodeId) {
         let has_run = self.logs.on_wipe(node);
         self.rejoins.on_wipe(node, has_run);
         self.elections.on_wipe(node);
     }
 
-    /// Checks a write in which a node clears its flag `behind`.
+    /// Checks a write in which a node clears its `rolled_back` flag.
     fn check_rejoin(&mut self, node: NodeId) -> Result<(), Violation> {
         let durable = self.logs.durable(node);
         let is_settled =
@@ -130,7 +130,7 @@ impl Checks {
         self.members.in_force(node).any(|members| members.voters.len() == 2 && !members.is_joint())
     }
 
-    /// An older copy of a node's disk is put back while the node is down.
+    /// An older copy of a node's disk is restored while the node is down.
     pub fn on_rollback(&mut self, node: NodeId) {
         self.logs.on_rollback(node);
     }
@@ -248,7 +248,7 @@ impl Checks {
         if seen.leads && self.logs.damage(seen.node).is_some() {
             let what =
                 format!("{} leads {} and has lost {:?}", seen.node, seen.term, self.logs.damage(seen.node));
-            return Err(Violation::safety("a leader has all bytes of its log", what));
+            return Err(Violation::safety("a leader has no damaged entries", what));
         }
         let new_leader = seen.leads && self.elections.on_leader(seen.node, seen.term)?;
         let counts = |node| !self.rejoins.is_wiped(node);
@@ -270,7 +270,7 @@ impl Checks {
         self.disk_full_leaders.on_turn(seen.node, led, ticks, timeout_ticks)
     }
 
-    /// Records a peer's answer to a heartbeat round of `node`.
+    /// Records a peer's response to a heartbeat round of `node`.
     pub fn on_round_response(&mut self, node: NodeId, term: Term, from: NodeId, round: u64, is_behind: bool) {
         self.rounds.on_response(node, term, from, round, is_behind);
     }
@@ -358,7 +358,7 @@ impl Checks {
         };
         if candidate.is_some_and(is_forgotten) {
             let what = format!("{} sent {:?} of {}", envelope.from, envelope.message, envelope.term);
-            return Err(Violation::safety("a node that holds less than it acknowledged does not vote", what));
+            return Err(Violation::safety("a rolled-back node does not vote", what));
         }
         match envelope.message {
             Message::VoteRequest { .. } => {
@@ -411,7 +411,7 @@ impl Checks {
             return Ok(());
         }
         let what = format!("{node} has applied {applied} and covers {}", meta.last);
-        Err(Violation::safety("a snapshot covers what its node has applied", what))
+        Err(Violation::safety("a snapshot ends at the applied index", what))
     }
 
     /// A node's state was replaced by that of a snapshot.

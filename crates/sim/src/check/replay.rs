@@ -17,7 +17,7 @@ use super::violation::Violation;
 use crate::rng::{HASH_START, hash_content};
 use crate::workload::combined::CombinedMachine;
 
-/// Records all applied entries of a run, and hashes of the nodes' states at selected log indices. The final check replays the entries and compares the hashes.
+/// Records all applied entries of a run, and hashes of the nodes' states at selected log indexes. The final check replays the entries and compares the hashes.
 #[derive(Debug, Default)]
 pub(crate) struct Replay {
     /// All applied entries, starting at index 1.
@@ -77,7 +77,7 @@ impl Replay {
             let (entries, behind) = rest.split_at(len);
             rest = behind;
             applier.apply(ApplyBatch { entries: entries.to_vec(), waiters: Vec::new() });
-            assert!(applier.applied().index == *index, "what a node has applied was seen when it did");
+            assert!(applier.applied().index == *index, "every applied entry was recorded");
             compare(*index, observation, hashes_of(&applier), "a state that applied the whole log")?;
         }
         Ok(())
@@ -88,9 +88,9 @@ fn compare(index: Index, seen: &Observation, hashes: [u64; 2], other: &str) -> R
     if seen.hashes == hashes {
         return Ok(());
     }
-    let part = if seen.hashes[0] == hashes[0] { "its state" } else { "what it covers, as its members," };
+    let part = if seen.hashes[0] == hashes[0] { "its state" } else { "its snapshot metadata" };
     let what = format!("{} {}: at {index} {part} differs from that of {other}", seen.node, seen.when);
-    Err(Violation::safety("a restored state is the state of the whole log", what))
+    Err(Violation::safety("a restored state equals the state from replaying the log", what))
 }
 
 fn hashes_of(applier: &Applier<CombinedMachine>) -> [u64; 2] {
@@ -98,7 +98,7 @@ fn hashes_of(applier: &Applier<CombinedMachine>) -> [u64; 2] {
     let (meta, write) = applier.snapshot(applier.applied().term);
     let (mut covers, mut state) = (BytesMut::new(), Vec::new());
     meta.encode(&mut covers);
-    write(&mut state).expect("memory takes all");
+    write(&mut state).expect("writing to a Vec cannot fail");
     [hash_content(HASH_START, &covers), hash_content(HASH_START, &state)]
 }
 

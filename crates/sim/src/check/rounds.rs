@@ -52,7 +52,7 @@ impl Rounds {
         self.leaders.remove(&node);
     }
 
-    /// Records a peer's answer to a heartbeat round. The number 0 names no round and is ignored.
+    /// Records a peer's response to a heartbeat round. The number 0 names no round and is ignored.
     pub(super) fn on_response(
         &mut self,
         leader: NodeId,
@@ -98,9 +98,9 @@ impl Rounds {
             return Ok(());
         }
         let what = format!(
-            "{leader} serves reads in {}; a quorum has answered round {confirmed}, which earlier reads have used; answers: {:?}",
+            "{leader} serves reads in {}; a quorum has answered round {confirmed}, which earlier reads have used; responses: {:?}",
             responses.term, responses.newest_round
         );
-        Err(Violation::safety("a read waits for a round that a quorum of the members in force answers", what))
+        Err(Violation::safety("a read waits for a heartbeat round that a quorum of the current membership confirms", what))
     }
 }

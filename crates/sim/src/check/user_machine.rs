@@ -1,4 +1,4 @@
-//! Checks that a user's state machine is deterministic. Nodes are compared with each other at equal indices, with the replies that
+//! Checks that a user's state machine is deterministic. Nodes are compared with each other at equal indexes, with the replies that
 //! clients received, and with fresh state machines that replay the whole log.
 
 use std::collections::BTreeMap;
@@ -41,7 +41,7 @@ impl UserMachineCheck {
             Some((first, known)) => {
                 assert!(known.command == record.command, "one index holds one command");
                 let rules = ["every node gives the same reply", "every node has the same state"];
-                let earlier = if *first == node { " in an earlier life" } else { "" };
+                let earlier = if *first == node { " before a restart" } else { "" };
                 self.compare(rules, (&format!("{first}{earlier}"), known), (&node.to_string(), record))?;
             }
             None => {
@@ -59,13 +59,13 @@ impl UserMachineCheck {
     /// # Errors
     /// When the client's reply differs from the reply that the nodes computed.
     pub(crate) fn on_acknowledged(&self, client: &str, index: Index, reply: &Bytes) -> Result<(), Violation> {
-        let (node, record) = self.first.get(&index).expect("what is acknowledged was applied by some node");
+        let (node, record) = self.first.get(&index).expect("an acknowledged command was applied");
         if record.reply.as_ref() == Some(reply) {
             return Ok(());
         }
         let (replied, received) = (self.reply(record.reply.as_ref()), self.reply(Some(reply)));
-        let what = format!("{client} was told {received}, and {node} replied {replied}");
-        Err(self.violation("an acknowledged reply is the one that the log gives", record, &what))
+        let what = format!("{client} received {received}, but {node} replied {replied}");
+        Err(self.violation("the client receives the reply that the nodes computed", record, &what))
     }
 
     /// Replays the whole log on two new state machines. The first runs without interruption. At random points, the second takes a snapshot and
@@ -75,7 +75,7 @@ impl UserMachineCheck {
     /// When a reply or the state in a replay differs from that of the nodes.
     pub(crate) fn check_final(&mut self) -> Result<(), Violation> {
         let mut restores = self.restores.clone();
-        let mut alone = UserMachine::new(self.factory.clone(), "a run of the log alone".into());
+        let mut alone = UserMachine::new(self.factory.clone(), "the log replay".into());
         let mut restored = UserMachine::new(self.factory.clone(), "a restored machine".into());
         let mut restored_at = Index(0);
         for (place, (node, record)) in self.first.values().enumerate() {
@@ -84,21 +84,21 @@ impl UserMachineCheck {
                 user.apply(&record.context, record.command.as_ref());
             }
             let again = |user: &UserMachine| user.records_from(place).first().cloned();
-            let expect = "each command that is applied is told";
+            let expect = "every applied command is recorded";
             let again = [again(&alone).expect(expect), again(&restored).expect(expect)];
             let rules = [
-                "the log in order gives the replies of the nodes",
-                "the log in order gives the state of the nodes",
+                "replaying the log gives the same replies",
+                "replaying the log gives the same state",
             ];
-            self.compare(rules, (&node, record), ("a fresh machine, alone,", &again[0]))?;
-            let rules = ["a restored machine goes on as the one that wrote the snapshot"; 2];
+            self.compare(rules, (&node, record), ("a replay of the log", &again[0]))?;
+            let rules = ["a restored state machine behaves like the original"; 2];
             let who = format!("a machine restored after index {restored_at}");
             self.compare(rules, (&node, record), (&who, &again[1]))?;
             if restores.chance(RESTORES_PER_MILLE) {
                 restored_at = index;
                 let snapshot = restored.snapshot().cloned();
                 restored.restore(snapshot).map_err(|error| {
-                    let what = format!("after it, the machine does not take its own snapshot: {error}");
+                    let what = format!("the state machine rejects its own snapshot: {error}");
                     self.violation("a snapshot can be restored", record, &what)
                 })?;
                 if restored.wake_at_ms != record.wake_at_ms {
@@ -162,7 +162,7 @@ impl UserMachineCheck {
         let before = self.first.range(..record.context.entry.index).rev().take(BEFORE_SHOWN);
         let before: Vec<_> = before.map(|(_, (_, record))| self.describe(record)).collect();
         if !before.is_empty() {
-            text.push_str("\n  the commands before it:");
+            text.push_str("\n  preceding commands:");
         }
         for line in before.iter().rev() {
             text.push_str(&format!("\n    {line}"));

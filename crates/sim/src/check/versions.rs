@@ -27,8 +27,8 @@ impl Versions {
             if matches!(outcome, DefineOutcome::New | DefineOutcome::Unchanged) {
                 self.newest = self.newest.max(defined.version);
             } else if !matches!(outcome, DefineOutcome::NotNewer { latest } if *latest > defined.version) {
-                let what = format!("version {} is answered with {outcome:?}", defined.version);
-                return Err(Violation::safety("a sound definition is put in force", what));
+                let what = format!("version {} was rejected with {outcome:?}", defined.version);
+                return Err(Violation::safety("a valid definition is accepted", what));
             }
         }
         if let Reply::Created(created) = reply
@@ -36,8 +36,8 @@ impl Versions {
             && created.version < floor
         {
             let what =
-                format!("{} began in version {}, after {floor} was in force", created.id, created.version);
-            return Err(Violation::safety("an instance begins in the newest version of its machine", what));
+                format!("{} began in version {}, after {floor} was defined", created.id, created.version);
+            return Err(Violation::safety("an instance starts in the newest version of its machine", what));
         }
         Ok(())
     }
@@ -62,7 +62,7 @@ pub(crate) fn define(version: u64) -> Command {
         type = "final"
         "#
     );
-    let definition = parse(&text, Format::Toml).definition.expect("the text has no faults");
+    let definition = parse(&text, Format::Toml).definition.expect("the definition is valid");
     Command::Define { canonical_json: definition.canonical_json().to_owned(), hash: definition.hash() }
 }
 

@@ -1,13 +1,13 @@
-//! The types that all checks share: a broken rule, and the state of a node that a check sees from outside.
+//! The types that all checks share: a violation, and the state of a node that a check sees from outside.
 
 use std::fmt;
 
 use quorate_raft::types::{Index, NodeId, Term};
 
-/// A rule that did not hold.
+/// A failed check.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Violation {
-    /// The kind of the broken rule: safety or liveness.
+    /// Safety or liveness.
     pub kind: ViolationKind,
     /// The name of the rule, in a few words.
     pub rule: &'static str,

@@ -38,7 +38,7 @@ pub enum Fault {
     /// succeeds without writing them.
     SyncError,
     /// A sync reports success and writes nothing, and no later sync writes these bytes: reads return the new bytes, the disk has the old
-    /// bytes. No log can survive this fault; it can only detect the fault after the next loss of power.
+    /// bytes. No log can survive this fault; it can only detect the fault after the next power loss.
     SyncLie,
     /// The disk is full: no file can be created, preallocated or extended. Writes into preallocated space succeed.
     Full,
@@ -122,7 +122,7 @@ impl SimDisk {
         self.0.borrow_mut().crash(CrashEffect::Lost);
     }
 
-    /// A loss of power just after everything has reached the disk.
+    /// A power loss just after everything has reached the disk.
     pub fn crash_keeping_all(&self) {
         self.0.borrow_mut().crash(CrashEffect::Kept);
     }

@@ -9,15 +9,15 @@ pub enum Class {
     Kill,
     /// A node is down for more than five election timeouts.
     Outage,
-    /// The leader's machine has a power failure.
+    /// The leader's host has a power failure.
     PowerLossOfLeader,
-    /// All nodes lose their power at once.
+    /// All nodes lose power at once.
     PowerLossOfAll,
     /// All processes die at once.
     KillOfAll,
     /// One process dies again and again, each time soon after its start.
     CrashLoop,
-    /// The nodes fall into two groups that do not hear each other.
+    /// The nodes fall into two groups that cannot reach each other.
     Partition,
     /// One node is cut off in both directions.
     Isolation,
@@ -36,7 +36,7 @@ pub enum Class {
     /// Only the links to and from one follower work. With more than three voters, the leader loses its quorum. Only that follower can then still
     /// reach a quorum, but the leader does not know this.
     QuorumLoss,
-    /// Each node hears only its two neighbours in a chain.
+    /// Each node reaches only its two neighbours in a chain.
     Chain,
     /// The leader is isolated. Among the other nodes, only the links to and from one node work, and that node's log may be outdated.
     Constrained,
@@ -48,13 +48,13 @@ pub enum Class {
     FalseRefusal,
     /// The network drops all messages of one kind.
     KindLost,
-    /// Large messages do not pass, small ones do.
+    /// Large messages are dropped.
     LargeLost,
-    /// Large messages of the leader do not pass; all others do.
+    /// Large messages from the leader are dropped.
     LargeLostOfLeader,
     /// One process stops for a while, and finds its inbox full when it resumes.
     Pause,
-    /// One machine sleeps for a while: the process stops and its ticks stand still, while its monotonic clock keeps running.
+    /// One host is suspended for a while: the process stops and its ticks freeze, while its monotonic clock keeps running.
     Suspend,
     /// One disk stops for a while.
     DiskStall,
@@ -66,9 +66,9 @@ pub enum Class {
     WallJump,
     /// A clock changes its rate.
     ClockRate,
-    /// A clock stands still for a while.
+    /// A clock is frozen for a while.
     ClockFreeze,
-    /// One node stands for election without waiting for its timeout.
+    /// One node campaigns without waiting for its timeout.
     Campaign,
     /// A write fails; some of its sectors are written.
     WriteError,
@@ -90,7 +90,7 @@ pub enum Class {
     MisdirectedRead,
     /// A sync reports success, but makes nothing durable.
     LostWrite,
-    /// All that a node ever stored is deleted.
+    /// A node's disk is wiped.
     Wipe,
     /// An operator requests a leadership transfer, to a named node or to any node.
     Transfer,
@@ -98,7 +98,7 @@ pub enum Class {
     Members,
     /// Some nodes lose power, and entries or a snapshot on their disks are damaged. Another node always keeps an intact copy.
     Corruption,
-    /// One node is put back to an older copy of its disk, as after a restored snapshot of a virtual machine.
+    /// One node is rolled back to an older copy of its disk, as after a restored snapshot of a virtual machine.
     DiskRollback,
     /// A second process of a node starts on a copy of its disk.
     SecondProcess,
@@ -169,7 +169,7 @@ impl Class {
         match self {
             Class::PowerLoss => "power loss",
             Class::Kill => "kill",
-            Class::Outage => "long absence",
+            Class::Outage => "long outage",
             Class::PowerLossOfLeader => "power loss of the leader",
             Class::PowerLossOfAll => "power loss of all",
             Class::KillOfAll => "kill of all",
@@ -179,12 +179,12 @@ impl Class {
             Class::IsolationOfLeader => "isolation of the leader",
             Class::OneWayCut => "one-way cut",
             Class::OneWayIsolationOfLeader => "one-way isolation of the leader",
-            Class::LateResponses => "late answers to a leader that is not heard",
-            Class::DivergentLog => "long log of a leader that is cut off",
+            Class::LateResponses => "late responses to a leader",
+            Class::DivergentLog => "divergent log on an isolated leader",
             Class::Bridge => "bridge",
-            Class::QuorumLoss => "shape: quorum loss",
-            Class::Chain => "shape: chain",
-            Class::Constrained => "shape: constrained election",
+            Class::QuorumLoss => "partial partition: quorum loss",
+            Class::Chain => "partial partition: chain",
+            Class::Constrained => "partial partition: constrained election",
             Class::SlowLink => "slow link",
             Class::Reset => "connection reset",
             Class::FalseRefusal => "false hint that the leader has died",
@@ -198,8 +198,8 @@ impl Class {
             Class::SlowDiskOfLeader => "disk of the leader becomes slow",
             Class::WallJump => "wall clock jump",
             Class::ClockRate => "clock changes its rate",
-            Class::ClockFreeze => "clock stands still",
-            Class::Campaign => "campaign out of turn",
+            Class::ClockFreeze => "clock freeze",
+            Class::Campaign => "forced campaign",
             Class::WriteError => "disk: write error due",
             Class::SyncError => "disk: sync error due",
             Class::DiskFull => "disk: becomes full",
@@ -211,13 +211,13 @@ impl Class {
             Class::MisdirectedRead => "disk: misdirected read due",
             Class::LostWrite => "disk: lost write due",
             Class::Wipe => "wipe of a node",
-            Class::Transfer => "transfer of the leadership",
-            Class::Members => "change of the members",
-            Class::Corruption => "disks lose what others hold",
-            Class::LeaseAttack => "ambush of a leader with a lease",
-            Class::Forgery => "hostile messages from one member",
+            Class::Transfer => "leadership transfer",
+            Class::Members => "membership change",
+            Class::Corruption => "recoverable corruption",
+            Class::LeaseAttack => "lease attack",
+            Class::Forgery => "forged messages",
             Class::SecondProcess => "copy of a disk for a second process",
-            Class::DiskRollback => "copy of a disk that may be put back",
+            Class::DiskRollback => "copy of a disk for a rollback",
         }
     }
 

@@ -1,5 +1,5 @@
 //! Damages logs and snapshots on any number of nodes at once, by flipped bits, lost sectors and misdirected writes. Some node always keeps an intact
-//! copy of the damaged data, so all nodes must recover. `damage_table.rs` also tests the loss of all copies.
+//! copy of the damaged data, so all nodes must recover. `quorate-verify damage` also tests the loss of all copies.
 
 use std::collections::BTreeMap;
 
@@ -34,7 +34,7 @@ impl FaultInjector {
         if self.rng.chance(250) {
             return self.corrupt_snapshot(env, members, &victims);
         }
-        let per_mille = *self.rng.pick(&[50, 300, 1000]).expect("there are strengths");
+        let per_mille = *self.rng.pick(&[50, 300, 1000]).expect("the list is not empty");
         let mut injected = false;
         for node in victims {
             let member = members.get_mut(&node).expect("victims are members");
@@ -57,7 +57,7 @@ impl FaultInjector {
         candidates.retain(|_| self.rng.chance(per_mille));
         let mut found = before;
         for id in candidates.into_iter().take(MAX_CORRUPT_ENTRIES) {
-            let corruption = *self.rng.pick(&CORRUPTIONS).expect("there are ways");
+            let corruption = *self.rng.pick(&CORRUPTIONS).expect("the list is not empty");
             let changed = member.disk().fork(Rng::new(self.rng.next_u64()));
             let Some(name) = corruption.inject(&changed, id, &mut self.rng) else { continue };
             // Damage to a sector may hit other entries too, or look like an incomplete last write. So try the damage on a copy of the disk first.
@@ -142,7 +142,7 @@ impl ReplicaCounts {
 
     fn corrupt(&mut self, ids: &[EntryId]) {
         for id in ids {
-            *self.logs.get_mut(id).expect("what is lost was counted") -= 1;
+            *self.logs.get_mut(id).expect("every entry was counted") -= 1;
         }
     }
 }

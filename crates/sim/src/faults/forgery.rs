@@ -1,4 +1,4 @@
-//! Hostile messages (Q07): an attacker forges messages in the name of one member, whose own process works correctly.
+//! Forged messages (Q07): an attacker forges messages in the name of one member, whose own process works correctly.
 //!
 //! Each forged message is either detectably false or does no lasting harm. Plausible votes, acknowledgements and entries are not
 //! forged, because Raft does not tolerate Byzantine faults.
@@ -27,7 +27,7 @@ use crate::rng::Rng;
 use crate::world::env::Env;
 use crate::world::event::Event;
 
-/// Sends a burst of forged messages from the hostile member to all other nodes. The first call in a run chooses the hostile member.
+/// Sends a burst of forged messages from the impersonated member to all other nodes. The first call in a run chooses the impersonated member.
 pub(crate) fn send_burst(
     env: &mut Env,
     members: &BTreeMap<NodeId, SimNode>,
@@ -83,7 +83,7 @@ fn forge(rng: &mut Rng, from: NodeId, status: &Status, is_whole: bool) -> PeerMe
         7 => raft(from, status, status.term.0, heartbeat_response(FORGED_ROUND)),
         8 | 9 => PeerMessage::Forward { proposals: vec![(ticket, internal_command(rng), rng.chance(500))] },
         // Falsely claim that the receiver acknowledged an entry that it lacks. If it believed that, it would assume data loss and stop voting.
-        // A receiver that is behind cannot check the claim, and Raft has no defence against a lie about who leads.
+        // A receiver that is rolled back cannot check the claim, and Raft has no defence against a lie about who leads.
         16 if is_whole => {
             let (held, seal) = (EntryId::new(status.term.0 + 1, last.index.0 + 1), rng.next_u64());
             let (commit, round) = (Index(0), 1);

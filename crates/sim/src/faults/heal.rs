@@ -17,11 +17,11 @@ enum PermanentFault {
     Dead,
     /// The node runs, but can neither send nor receive messages.
     CutOff,
-    /// The node can send but not receive messages, so it stands for election again and again.
+    /// The node can send but not receive messages, so it campaigns again and again.
     Deaf,
     /// The node can receive but not send messages.
     Mute,
-    /// The node's process is paused for ever.
+    /// The node's process is paused forever.
     Frozen,
     /// The node's disk hangs, while its process keeps running.
     Stuck,
@@ -43,9 +43,9 @@ impl PermanentFault {
     fn name(self) -> &'static str {
         match self {
             PermanentFault::Dead => "left broken: dead",
-            PermanentFault::CutOff => "left broken: cut off",
-            PermanentFault::Deaf => "left broken: hears nothing",
-            PermanentFault::Mute => "left broken: is not heard",
+            PermanentFault::CutOff => "left broken: isolated",
+            PermanentFault::Deaf => "left broken: cannot receive",
+            PermanentFault::Mute => "left broken: cannot send",
             PermanentFault::Frozen => "left broken: frozen",
             PermanentFault::Stuck => "left broken: disk stuck",
             PermanentFault::Full => "left broken: disk full",
@@ -69,7 +69,7 @@ pub(crate) fn heal(
     };
     let mut healed: Vec<NodeId> =
         members.iter().filter(|(_, member)| comes_back(member)).map(|(node, _)| *node).collect();
-    assert!(healed.len() >= quorum, "damage leaves a quorum of sound disks");
+    assert!(healed.len() >= quorum, "damage leaves a quorum of healthy disks");
     // Heal all nodes after a membership change, because the quorum might need any of them. Also heal all nodes during a repair,
     // because any of them may hold the only copy of a lost entry.
     // A bootstrap needs all initial members, and a wiped node needs a quorum without it.
@@ -78,18 +78,18 @@ pub(crate) fn heal(
     });
     let all = rng.chance(500) || env.members_change || repairing;
     while !all && healed.len() > quorum {
-        let one = *rng.pick(&healed).expect("a core has members");
+        let one = *rng.pick(&healed).expect("some node is healed");
         healed.retain(|node| *node != one);
     }
     let whole = healed.len() == env.nodes.len();
     env.count(if whole { "healed: all" } else { "healed: only a quorum" });
-    env.log_world("world", || format!("is healed but for all outside of {healed:?}"));
+    env.log_world("world", || format!("heals the nodes {healed:?}"));
     for (node, member) in members.iter_mut() {
         if healed.contains(node) {
             member.heal();
             member.start(env)?;
         } else {
-            let fault = *rng.pick(&ALL).expect("there are ways to be broken");
+            let fault = *rng.pick(&ALL).expect("the list is not empty");
             env.log_node(*node, || format!("stays broken: {fault:?}"));
             env.count(fault.name());
             break_permanently(env, *node, member, fault);

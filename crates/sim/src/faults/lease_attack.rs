@@ -1,8 +1,8 @@
-//! An ambush is a fault that tests the end of a lease (thesis 6.4.1). A leader with a lease is isolated. The other nodes elect a new
+//! A lease attack tests the end of a lease (thesis 6.4.1). A leader with a lease is isolated. The other nodes elect a new
 //! leader as early as possible and commit a write, while the old leader gets read requests. If its lease outlasts the voters' promises
 //! by a millisecond, it serves a stale read.
 //!
-//! Each ambush adds some traps: conditions that could make a lease too long or a promise too short. They include maximum clock drift,
+//! Each attack adds some conditions that could make a lease too long or a promise too short. They include maximum clock drift,
 //! wall clock jumps, late responses, a paused leader, a restarted voter, and a leadership transfer.
 
 use std::collections::BTreeMap;
@@ -46,16 +46,16 @@ enum Condition {
 /// The complications, such as clock drift, that the fault `LeaseAttack` may add when it isolates a leader. Each row holds the complication, its
 /// probability in thousandths, and the name of its coverage counter.
 const CONDITIONS: [(Condition, u64, &str); 10] = [
-    (Condition::BareQuorum, 500, "ambush: only a bare quorum promised"),
-    (Condition::ClocksApart, 500, "ambush: clocks apart"),
-    (Condition::SlowTicks, 500, "ambush: the leader's ticks slow"),
-    (Condition::LateResponses, 250, "ambush: late answers"),
-    (Condition::WallClocks, 200, "ambush: wall clocks set"),
-    (Condition::Pause, 150, "ambush: leader paused"),
-    (Condition::Restart, 200, "ambush: voter restarted"),
-    (Condition::LateTimeoutNow, 250, "ambush: late word to a successor"),
-    (Condition::Transfer, 100, "ambush: leadership handed over"),
-    (Condition::Companion, 200, "ambush: a node stays with the leader"),
+    (Condition::BareQuorum, 500, "lease attack: only a bare quorum promised"),
+    (Condition::ClocksApart, 500, "lease attack: maximum drift"),
+    (Condition::SlowTicks, 500, "lease attack: the leader's ticks slow"),
+    (Condition::LateResponses, 250, "lease attack: late responses"),
+    (Condition::WallClocks, 200, "lease attack: wall clock jump"),
+    (Condition::Pause, 150, "lease attack: leader paused"),
+    (Condition::Restart, 200, "lease attack: voter restarted"),
+    (Condition::LateTimeoutNow, 250, "lease attack: late TimeoutNow"),
+    (Condition::Transfer, 100, "lease attack: leadership transfer"),
+    (Condition::Companion, 200, "lease attack: a node stays with the leader"),
 ];
 
 /// The names of the coverage counters of the fault `LeaseAttack`. Each counter must be hit at least once over many runs.
@@ -220,7 +220,7 @@ impl LeaseAttack {
                 // Restart one voter, to test that it does not vote while the leader's lease is still valid. Let the voter reconnect before the leader
                 // is isolated. Otherwise the voter would wait for the leader's handshake before it votes, and that wait would hide an early vote.
                 self.conditions.retain(|condition| *condition != Condition::Restart);
-                members.get_mut(&self.bare[0]).expect("it plays a part").crash(env, false);
+                members.get_mut(&self.bare[0]).expect("the node exists").crash(env, false);
                 env.after(1, Event::Restart(self.bare[0]));
                 env.after(RECONNECT_US, Event::LeaseAttack);
                 return true;
@@ -236,7 +236,7 @@ impl LeaseAttack {
         match elected {
             Some(node) if !probes.is_acknowledged() => {
                 self.was_elected = true;
-                probes.write(env, members.get_mut(&node).expect("it was found among them"));
+                probes.write(env, members.get_mut(&node).expect("the node exists"));
             }
             None if env.now_us >= self.campaign_us => self.start_election(env, members),
             Some(_) | None => {}
@@ -247,7 +247,7 @@ impl LeaseAttack {
             pause_us /= 2;
         }
         let asked = self.companion.filter(|_| self.rng.chance(500)).unwrap_or(self.leader);
-        probes.read(env, members.get_mut(&asked).expect("it plays a part"));
+        probes.read(env, members.get_mut(&asked).expect("the node exists"));
         env.after(1 + pause_us, Event::LeaseAttack);
         true
     }
@@ -297,7 +297,7 @@ impl LeaseAttack {
         let longest = self.rest.iter().copied().max_by_key(|node| members[node].last_index());
         let any = self.rng.pick(&self.rest).copied();
         let Some(node) = (if self.rng.chance(700) { longest } else { any }) else { return };
-        let member = members.get_mut(&node).expect("it plays a part");
+        let member = members.get_mut(&node).expect("the node exists");
         member.campaign(env);
         let faults = &env.profile.faults;
         let is_candidate = members.values().any(SimNode::is_candidate);
@@ -320,7 +320,7 @@ impl LeaseAttack {
         per_mille: u64,
     ) {
         let now_us = env.now_us;
-        members.get_mut(&node).expect("it plays a part").set_clock(env, now_us, per_mille);
+        members.get_mut(&node).expect("the node exists").set_clock(env, now_us, per_mille);
     }
 
     /// Ends the fault: restores all links and the original tick rates.
@@ -334,13 +334,13 @@ impl LeaseAttack {
         for (node, per_mille) in std::mem::take(&mut self.clocks) {
             self.set_ticks(env, members, node, per_mille);
         }
-        env.log_world("net", || "the ambush is over, all links are joined".into());
+        env.log_world("net", || "the lease attack ends, all links are restored".into());
         env.network.heal();
     }
 }
 
-const ELECTED: &str = "ambush: another was elected while the first one led";
-const WRITTEN: &str = "ambush: the first one was asked after a write of another";
+const ELECTED: &str = "lease attack: new leader while the old one still leads";
+const WRITTEN: &str = "lease attack: old leader probed after a new write";
 
 /// The rate of test reads on the isolated leader: the number of reads within the duration of one lease promise.
 const PROBES_PER_PROMISE: u64 = 40;

@@ -121,7 +121,7 @@ impl FaultInjector {
         is_free && self.lease_attack.is_some()
     }
 
-    /// Runs the next step of the current ambush, a fault that isolates a leader with a lease.
+    /// Runs the next step of the current lease attack.
     pub(crate) fn on_lease_attack(&mut self, env: &mut Env, members: &mut BTreeMap<NodeId, SimNode>) {
         if let Some(lease_attack) = &mut self.lease_attack
             && !lease_attack.step(env, members, &mut self.probes)
@@ -258,7 +258,7 @@ impl FaultInjector {
         let newest = members.values().filter_map(term_of).max();
         let replaced = members.iter().find(|(_, member)| member.is_running() && term_of(member) < newest);
         let node = if self.rng.chance(500) { replaced.map_or(node, |(node, _)| *node) } else { node };
-        let member = members.get_mut(&node).expect("a fault strikes nodes that exist");
+        let member = members.get_mut(&node).expect("the node exists");
         member.copy_disk(Rng::new(self.rng.next_u64()));
         let after_us = self.rng.between(SECOND_US / 20, 4 * SECOND_US);
         if self.rng.chance(500) {
@@ -304,7 +304,7 @@ impl FaultInjector {
             6..8 => Change::Remove { node: self.pick(env) },
             _ => Change::Remove { node: target },
         };
-        let asked = members.get_mut(&asked).expect("it was looked at just now");
+        let asked = members.get_mut(&asked).expect("the node exists");
         asked.on_cluster(env, AdminRequest::Change(change))
     }
 

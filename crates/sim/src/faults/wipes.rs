@@ -1,7 +1,7 @@
 //! Wipes disks at any moment: during the bootstrap, before a member has ever run, and while another member rejoins.
 //!
 //! In most runs a majority keeps its disks, and the cluster must recover. In reckless runs any disk may be wiped, also during membership changes.
-//! Then the cluster may stop for good, but all safety rules still hold.
+//! Then the cluster may stop permanently, but all safety rules still hold.
 
 use std::collections::BTreeMap;
 
@@ -19,10 +19,10 @@ use crate::world::event::Event;
 #[derive(Debug)]
 pub(crate) struct Wipes {
     pub(crate) rng: Rng,
-    /// Whether nodes start late, probes straggle, and faults strike between the steps of a bootstrap.
+    /// Whether nodes start late, probes straggle, and faults are injected between the steps of a bootstrap.
     pub(crate) disturbs_bootstrap: bool,
     may_lose_quorum: bool,
-    /// How many more faults may strike during bootstraps.
+    /// How many more faults may be injected during bootstraps.
     faults_left: u64,
     /// Whether a wipe may have left the cluster without a quorum.
     pub(crate) may_stall: bool,
@@ -69,7 +69,7 @@ pub(super) fn wipe(
         }
         env.wipes.may_stall = true;
     }
-    let member = members.get_mut(&node).expect("a fault strikes nodes that exist");
+    let member = members.get_mut(&node).expect("the node exists");
     let (rng, down_us) = (Rng::new(env.wipes.rng.next_u64()), env.wipes.rng.below(down_us));
     member.wipe(env, rng);
     env.after(down_us, Event::Restart(node));
@@ -87,7 +87,7 @@ pub(crate) fn disturb_bootstrap(env: &mut Env, members: &mut BTreeMap<NodeId, Si
     }
     let Wipes { rng, faults_left, .. } = &mut env.wipes;
     *faults_left -= 1;
-    // The coordinator is the most delicate victim.
+    // Prefer the coordinator, whose loss is the hardest case.
     let node =
         if rng.chance(400) { env.voters[0] } else { *rng.pick(&env.voters).expect("a cluster has members") };
     let down_us = *rng.pick(&[1_000, 50_000, SECOND_US]).expect("there are durations");

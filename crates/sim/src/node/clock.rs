@@ -4,7 +4,7 @@
 use crate::world::env::Env;
 use crate::world::event::{Event, ProcessId};
 
-/// A clock that may run fast or slow, or stand still for a while. It never goes back.
+/// A clock that may run fast or slow, or freeze for a while. It never goes back.
 #[derive(Copy, Clone, Debug)]
 pub(crate) struct Clock {
     /// The rate of the clock, in thousandths of true time.
@@ -18,7 +18,7 @@ pub(crate) struct Clock {
 impl Clock {
     /// Creates a clock that runs from the start of the simulation. `per_mille` is its rate; 1000 is an accurate clock.
     pub(crate) fn new(per_mille: u64) -> Clock {
-        assert!(per_mille > 0, "a clock that stands still never starts an election");
+        assert!(per_mille > 0, "the clock rate must be positive");
         Clock { per_mille, reading_us: 0, since_us: 0 }
     }
 
@@ -35,7 +35,7 @@ impl Clock {
     /// Stops the clock until `since_us`. After that the clock runs at the rate `per_mille`.
     pub(crate) fn set(&mut self, now_us: u64, since_us: u64, per_mille: u64) {
         assert!(since_us >= now_us, "a clock is changed now or later");
-        assert!(per_mille > 0, "a clock that stands still for good never starts an election");
+        assert!(per_mille > 0, "the clock rate must be positive");
         *self = Clock { per_mille, reading_us: self.read(now_us), since_us };
     }
 }
@@ -73,7 +73,7 @@ impl Timer {
 
     /// Sets the node's deadline to `ticks` ticks after the last delivered tick, and schedules an alarm for it.
     pub(crate) fn set_deadline(&mut self, env: &mut Env, ticks: u64) {
-        assert!(ticks > 0, "what is due was done in this turn");
+        assert!(ticks > 0, "the deadline must be in the future");
         self.skips = ticks - 1;
         self.set_alarm(env);
     }
@@ -140,7 +140,7 @@ mod tests {
     }
 
     #[test]
-    fn a_deadline_comes_with_all_ticks_before_it_whatever_the_clock_does() {
+    fn deadlines_follow_clock_changes() {
         let mut env = env();
         let pid = ProcessId { node: NodeId::new(1), number: 1 };
         let mut clock = Clock::new(1000);
@@ -152,7 +152,7 @@ mod tests {
         assert_eq!(timer.take_ticks(235_000), 3);
         timer.set_deadline(&mut env, 10);
         assert_eq!(next_due(&mut env, &mut timer), (10, 330_000));
-        // A clock that runs faster brings the deadline nearer, a clock that stands still moves it away.
+        // A clock that runs faster brings the deadline nearer, a clock that is frozen moves it away.
         timer.set_deadline(&mut env, 10);
         clock.set(330_000, 330_000, 2000);
         timer.on_clock(&mut env, clock);

@@ -1,5 +1,5 @@
 //! Tracks a simulated fault: two processes run with the same node id. This module records which of the two processes each peer is connected to.
-//! `member/two_processes.rs` starts and ends the processes.
+//! `duplicate.rs` starts and ends the processes.
 
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -1,7 +1,7 @@
 //! Two processes of one node: one runs on the data directory, and a newer one starts on a copy of it.
 //!
 //! Each peer has one two-way connection with the node, to the process that the peer accepted last. The other process loses its
-//! connection, reconnects, and learns that the peer has seen a newer start of the node (`crates/transport/src/listener.rs`).
+//! connection, reconnects, and learns that the peer has seen a newer start of the node (see `quorate-transport`).
 //! Network partitions affect both processes. In addition, the newer process may be unable to reach some peers for a while, and
 //! the older process may be paused. Clients send requests to both processes.
 
@@ -81,7 +81,7 @@ impl SimNode {
     /// Returns this node's process that is connected to `peer`. That is `self`, or possibly `self.older` if a fault has started the node twice.
     pub(crate) fn linked_with(&mut self, env: &Env, peer: NodeId) -> &mut SimNode {
         if self.older_for(env, peer).is_some() {
-            return self.older.as_mut().expect("it was there just now");
+            return self.older.as_mut().expect("the older process exists");
         }
         self
     }

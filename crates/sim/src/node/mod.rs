@@ -1,4 +1,6 @@
-//! The parts of a simulated node that outlive a crash: its disk, its clocks, and whether it is running. The state that is lost in a crash is in `running.rs`.
+//! A simulated node.
+//!
+//! [`SimNode`] holds what outlives a crash: the disk and the clocks. `process` holds what does not, and takes the place of the async runtime. A node with an empty disk first runs the [`bootstrap`] protocol.
 
 pub mod bootstrap;
 pub(crate) mod clock;
@@ -57,7 +59,7 @@ pub struct SimNode {
     /// Whether the node has run Raft on its current disk.
     has_run: bool,
     clock: Clock,
-    /// The monotonic clock of a node with leases: it runs at a rate of its own, and never stands still.
+    /// The monotonic clock of a node with leases: it runs at a rate of its own, and never is frozen.
     monotonic: Option<Clock>,
     /// Whether the node's data directory is intact, and which damage it has.
     disk_state: DiskState,
@@ -143,7 +145,7 @@ impl SimNode {
         self
     }
 
-    /// The monotonic clock runs at another rate from now on.
+    /// Changes the rate of the monotonic clock.
     pub fn set_monotonic_clock(&mut self, now_us: u64, per_mille: u64) {
         if let Some(monotonic) = &mut self.monotonic {
             monotonic.set(now_us, now_us, per_mille);
@@ -178,7 +180,7 @@ impl SimNode {
         }
     }
 
-    /// All that the node ever stored is deleted while it is down; its next start finds an empty directory.
+    /// Stops the node and wipes its disk, so that its next start finds an empty directory.
     pub fn wipe(&mut self, env: &mut Env, rng: Rng) {
         self.crash(env, true);
         self.disk = SimDisk::new(rng);
@@ -187,7 +189,7 @@ impl SimNode {
         self.copy = None;
         self.has_run = false;
         env.checks.on_wipe(self.node);
-        env.log_node(self.node, || "loses all that it ever stored".into());
+        env.log_node(self.node, || "has its disk wiped".into());
     }
 
     /// The id of the node's running process, and its cluster; `None` if the node is down.
@@ -203,7 +205,7 @@ impl SimNode {
         self.accepted_by.as_ref().is_none_or(accepted)
     }
 
-    /// A copy of the disk is kept, as a loss of power at this moment would leave it.
+    /// Saves a copy of the disk as a power loss would leave it now.
     pub fn copy_disk(&mut self, rng: Rng) {
         let copy = self.disk.fork(rng);
         copy.heal();
@@ -220,8 +222,8 @@ impl SimNode {
         self.disk = copy.disk;
         self.disk_state = DiskState::Repairing;
         env.checks.on_rollback(self.node);
-        env.count("older copy of a disk put back");
-        env.log_node(self.node, || "is put back to an older copy of its disk".into());
+        env.count("disk rolled back");
+        env.log_node(self.node, || "has its disk rolled back".into());
         env.after(STOPPED_PAUSE_US, Event::Restart(self.node));
     }
 
@@ -286,7 +288,7 @@ impl SimNode {
         self.running.as_ref().is_some_and(|running| running.raft().role() == Role::Leader)
     }
 
-    /// Whether the node runs and stands for election.
+    /// Whether the node runs and campaigns.
     pub fn is_candidate(&self) -> bool {
         self.running.as_ref().is_some_and(|running| running.raft().role() == Role::Candidate)
     }
@@ -330,22 +332,22 @@ impl SimNode {
     pub fn conditions(&self, now_us: u64) -> Vec<String> {
         let until = |what: &str, until_us: u64| match until_us {
             until_us if until_us <= now_us => None,
-            until_us if until_us > now_us + HOUR_US => Some(format!("{what} for good")),
+            until_us if until_us > now_us + HOUR_US => Some(format!("{what} permanently")),
             until_us => Some(format!("{what} until {}.{:06}", until_us / 1_000_000, until_us % 1_000_000)),
         };
         let disk_state = match self.disk_state {
             DiskState::Healthy => None,
-            DiskState::Repairing => Some("its disk has lost what others have"),
+            DiskState::Repairing => Some("its disk needs repair from peers"),
             DiskState::Damaged => Some("its disk was damaged"),
-            DiskState::Unreliable => Some("its disk lied about what it holds"),
-            DiskState::Wiped => Some("all that it ever stored was deleted"),
+            DiskState::Unreliable => Some("its disk had a silent fault"),
+            DiskState::Wiped => Some("its disk was wiped"),
         };
         let rate = self.clock.per_mille;
         let conditions = [
             disk_state.map(str::to_owned),
-            until("its process stands still", self.paused_until_us),
-            until("its disk stands still", self.stalled_until_us),
-            until("its clock stands still", self.clock.since_us),
+            until("its process is paused", self.paused_until_us),
+            until("its disk is stalled", self.stalled_until_us),
+            until("its clock freeze", self.clock.since_us),
             (rate != 1000).then(|| format!("its clock runs at {rate} of 1000")),
             self.monotonic
                 .map(|monotonic| format!("its monotonic clock runs at {} of 1000", monotonic.per_mille)),
@@ -354,8 +356,8 @@ impl SimNode {
                 let way = if self.wall_offset_ms > WALL_START_MS { "ahead" } else { "behind" };
                 format!("its wall clock is {} h {way}", by_ms / 3_600_000)
             }),
-            self.disk.has_faults().then(|| "its disk fails or is about to".into()),
-            self.retired.then(|| "it is never started again".into()),
+            self.disk.has_faults().then(|| "its disk has pending faults".into()),
+            self.retired.then(|| "it is shut down permanently".into()),
             self.older.as_ref().map(|older| format!("it has an older process: {}", older.status_line())),
         ];
         conditions.into_iter().flatten().collect()
@@ -399,7 +401,7 @@ impl SimNode {
             Ok(None) => {}
             Ok(Some(running)) if self.disk_state == DiskState::Healthy && running.is_damaged() => {
                 return Err(Violation::safety(
-                    "a sound disk loses nothing",
+                    "a healthy disk loses no data",
                     running.raft().status().to_string(),
                 ));
             }
@@ -410,8 +412,8 @@ impl SimNode {
             Err(StartError::Level) => env.after(STOPPED_PAUSE_US, Event::Restart(node)),
             Err(StartError::Violation(violation)) if !self.disk_was_unreliable => return Err(violation),
             Err(StartError::Violation(violation)) => {
-                env.log_node(node, || format!("stays down, its disk lied: {violation}"));
-                env.count("lie of a disk that only its peers could notice");
+                env.log_node(node, || format!("stays down, its disk had a silent fault: {violation}"));
+                env.count("silent disk fault not detectable locally");
                 self.retired = true;
             }
             Err(StartError::Disk(
@@ -429,7 +431,7 @@ impl SimNode {
             }
             Err(StartError::Disk(error)) => {
                 return Err(Violation::safety(
-                    "a sound disk opens after any crash",
+                    "a healthy disk opens after any crash",
                     format!("{node}: {error}; it holds {}", self.disk.names().join(", ")),
                 ));
             }
@@ -446,7 +448,7 @@ impl SimNode {
         if power {
             self.disk.crash();
         } else {
-            // The host closes the connections of a dead process, so its peers reconnect. A host without power says nothing.
+            // The host closes the connections of a dead process, so its peers reconnect. A host without power closes nothing.
             for from in env.nodes.clone().into_iter().filter(|from| *from != self.node) {
                 for within_us in RECONNECTS_WITHIN_US {
                     let delay_us = env.delays.between(100, within_us);
@@ -456,10 +458,10 @@ impl SimNode {
         }
         self.paused_until_us = 0;
         self.stalled_until_us = 0;
-        env.log_node(self.node, || if power { "loses its power".into() } else { "is killed".into() });
+        env.log_node(self.node, || if power { "loses power".into() } else { "is killed".into() });
     }
 
-    /// The process does nothing for a while, as under SIGSTOP. Its clocks keep running.
+    /// Pauses the process, as SIGSTOP does. Its clocks keep running.
     pub fn pause(&mut self, until_us: u64) {
         self.paused_until_us = until_us;
     }
@@ -491,7 +493,7 @@ impl SimNode {
         }
     }
 
-    /// Makes the node stand for election without waiting for its timeout.
+    /// Makes the node campaign without waiting for its timeout.
     pub fn campaign(&mut self, env: &mut Env) {
         if let Some(running) = &mut self.running {
             running.enqueue(env, Input::Campaign);
@@ -532,7 +534,7 @@ impl SimNode {
             Err(_) if env.impersonated == Some(from) => return Ok(()),
             Err(error) => {
                 let what = format!("kind {kind} from {from}: {error}");
-                return Err(Violation::safety("what was encoded decodes", what));
+                return Err(Violation::safety("every encoded message decodes", what));
             }
         };
         running.enqueue(env, Input::Received { from, message });
@@ -607,7 +609,7 @@ impl SimNode {
             }
             Stopped::Superseded => self.on_superseded(env),
             Stopped::UndetectedRollback => {
-                env.count("older copy that nobody within reach could notice");
+                env.count("rollback undetectable");
                 self.disk_state = DiskState::Damaged;
                 self.retire(env);
             }
@@ -627,7 +629,7 @@ impl SimNode {
             env.count("wiped node rejoined");
             self.disk_state = DiskState::Healthy;
         }
-        // A node that joins starts as behind, without any fault.
+        // A node that joins starts as rolled back, without any fault.
         if self.disk_state == DiskState::Healthy && is_behind && env.voters.contains(&self.node) {
             // The node had recovered, but a late warning from a peer makes it assume data loss again, so it stops voting. Mark it
             // as `Repairing`, so that no fault damages another node meanwhile.
@@ -644,7 +646,7 @@ impl SimNode {
             // makes the node stop voting. So wait until all peers have accepted the node.
             && self.is_known_to(&env.nodes)
         {
-            env.count("damage: all that was lost is back");
+            env.count("damage: repair is durable");
             self.accepted_by = None;
             self.disk_state = DiskState::Healthy;
             self.was_repaired = true;
@@ -681,8 +683,8 @@ impl SimNode {
             Ok(_) => return Ok(()),
             Err(error) => error.to_string(),
         };
-        let what = format!("{} has cut its log, and a start would find {what}", self.node);
-        Err(Violation::safety("a log that was cut holds all behind the cut", what))
+        let what = format!("{} compacted its log, and a restart would find {what}", self.node);
+        Err(Violation::safety("compaction keeps all later entries", what))
     }
 
     fn running_process(&mut self, pid: ProcessId) -> Option<&mut Process> {
@@ -697,7 +699,7 @@ fn now(now_us: u64, (clock, monotonic, wall_offset_ms): (Clock, Option<Clock>, u
     Now { monotonic_us, wall_ms: wall_offset_ms + reading_us / 1000 }
 }
 
-/// What the wall clocks show at the start of a run: a morning in 2026.
+/// What the wall clocks show at the start of a run: a day in September 2026.
 pub const WALL_START_MS: u64 = 1_790_000_000_000;
 
 /// One hour. A fault that lasts longer is reported as permanent.

@@ -111,7 +111,7 @@ pub fn read(log: &Log<SimDisk>, disk: &SimDisk, from: Index, through: Index) -> 
     let mut entries: Vec<Entry> = Vec::new();
     let mut next = from;
     while next <= through {
-        let plan = log.plan(next, through, usize::MAX).expect("what the log says it holds can be read");
+        let plan = log.plan(next, through, usize::MAX).expect("the range is in the log");
         entries.extend(plan.read(disk)?);
         next = entries.last().expect("a plan reads at least one entry").id.index.next();
     }

@@ -1,4 +1,4 @@
-//! Counts the events that nodes report. `hits.rs` lists the events that must occur at least once over many runs.
+//! Counts the events that nodes report. `coverage.rs` lists the events that must occur at least once over many runs.
 
 use quorate_raft::membership::AdminRefusal;
 use quorate_raft::ready::RaftEvent;
@@ -9,13 +9,13 @@ use crate::world::env::Env;
 /// Counts an event that a node has reported, for the coverage statistics.
 pub(crate) fn count_fact(env: &mut Env, fact: &RaftEvent) {
     if matches!(fact, RaftEvent::InvalidMessage { .. }) {
-        env.count("hostile: message refused");
+        env.count("forgery: message rejected");
     }
     if matches!(fact, RaftEvent::LeaderSuspected { .. }) {
         env.count("leader suspected after a refused connection");
     }
     if matches!(fact, RaftEvent::CaughtUpFromVoter { .. }) {
-        env.count("candidate given what it lacked");
+        env.count("candidate caught up by a voter");
     }
     if let RaftEvent::SteppedDown { reason, .. } = fact
         && let Some((_, name)) = STEP_DOWN_REASONS.iter().find(|(why, _)| why == reason)
@@ -25,15 +25,15 @@ pub(crate) fn count_fact(env: &mut Env, fact: &RaftEvent) {
     if matches!(fact, RaftEvent::DamageDetected { .. }) {
         env.count("damage: entries lost");
     } else if matches!(fact, RaftEvent::SnapshotLost { .. }) {
-        env.count("damage: state lost");
+        env.count("damage: snapshot lost");
     } else if matches!(fact, RaftEvent::CommitInferred { .. }) {
-        env.count("damage: commit told by who lost its state");
+        env.count("damage: commit inferred from a lost snapshot");
     } else if matches!(fact, RaftEvent::EntriesRepaired { .. }) {
-        env.count("damage: entries came back from a peer");
+        env.count("damage: entries repaired by a peer");
     } else if matches!(fact, RaftEvent::RepairCompleted) {
-        env.count("damage: node whole again");
+        env.count("damage: node repaired");
     } else if matches!(fact, RaftEvent::LeaseReleased) {
-        env.count("lease: given up for a transfer");
+        env.count("lease: released for a transfer");
     } else if let RaftEvent::VoteWithheld { after_start, .. } = fact {
         env.count(if *after_start { "lease: vote withheld after a start" } else { "lease: vote withheld" });
     } else if matches!(fact, RaftEvent::MembershipChanged { members, .. } if members.is_joint()) {
@@ -47,26 +47,26 @@ pub(crate) fn count_fact(env: &mut Env, fact: &RaftEvent) {
     } else if matches!(fact, RaftEvent::SteppedDown { reason, .. } if reason.starts_with("it was removed")) {
         env.count("members: leader removed");
     } else if let RaftEvent::ClockSkew { exceeds_limit: is_off, .. } = fact {
-        env.count(if *is_off { "clock: found to be off" } else { "clock: fits again" });
+        env.count(if *is_off { "clock: skew detected" } else { "clock: skew resolved" });
     }
 }
 
 /// An operator has requested a leadership transfer or a membership change. Returns the name of the counter that counts this `result`.
 pub(crate) fn admin_counter(is_transfer: bool, result: &AdminResult) -> &'static str {
     match result {
-        Ok(_) if is_transfer => "transfer: another leads",
+        Ok(_) if is_transfer => "transfer: completed",
         Ok(_) => "members: changed",
-        Err(ClusterError::Refused(AdminRefusal::TransferTimedOut { .. })) => "transfer: given up",
+        Err(ClusterError::Refused(AdminRefusal::TransferTimedOut { .. })) => "transfer: timed out",
         Err(ClusterError::Refused(_)) if is_transfer => "transfer: refused",
         Err(ClusterError::Refused(_)) => "members: refused",
-        Err(_) => "operator: not answered by a leader",
+        Err(_) => "admin request: no response from a leader",
     }
 }
 
 /// The reasons for which a leader steps down voluntarily, each with the name of its counter.
 const STEP_DOWN_REASONS: [(&str, &str); 4] = [
-    ("the own disk is slower than the others'", "gave way: slow disk"),
-    ("the own disk has not answered for four election timeouts", "gave way: silent disk"),
-    ("entries do not arrive although heartbeats do", "gave way: lost entries"),
-    ("a node of higher priority is fit to lead", "gave way: lower priority"),
+    ("the own disk is slower than the others'", "stepped down: slow disk"),
+    ("the own disk has not answered for four election timeouts", "stepped down: stalled disk"),
+    ("entries do not arrive although heartbeats do", "stepped down: lost entries"),
+    ("a node of higher priority is fit to lead", "stepped down: lower priority"),
 ];

@@ -9,16 +9,16 @@ use crate::world::{Report, World};
 /// The result of a simulation run.
 #[derive(Clone, Debug)]
 pub enum RunOutcome {
-    /// All rules held.
+    /// All checks passed.
     Passed(Report),
-    /// A rule did not hold.
+    /// A check failed.
     Violated(Violation),
     /// The code under test panicked with this message.
     Panicked(String),
 }
 
 impl RunOutcome {
-    /// Returns the process exit code for this result: 0 if all rules held, 10 for a panic, 11 for a broken safety rule, 12 if the cluster made no progress.
+    /// Returns the process exit code for this result: 0 if all checks passed, 10 for a panic, 11 for a broken safety rule, 12 if the cluster made no progress.
     pub fn exit_code(&self) -> u8 {
         match self {
             RunOutcome::Passed(_) => 0,
@@ -30,7 +30,7 @@ impl RunOutcome {
         }
     }
 
-    /// The name of the broken rule, or the panic message. Shrinking uses it to recognise the same failure.
+    /// The name of the failed check, or the panic message. Shrinking uses it to recognise the same failure.
     pub fn rule(&self) -> &str {
         match self {
             RunOutcome::Passed(_) => "",

@@ -265,8 +265,8 @@ pub const DRAWN: [Drawn; 43] = [
     ("priorities differ", |profile| profile.priorities.iter().min() < profile.priorities.iter().max()),
     ("one client", |profile| profile.clients == 1),
     ("eight clients", |profile| profile.clients == 8),
-    ("clients ask in bursts", |profile| profile.limits.client_burst_len > 1),
-    ("clients ask again soon", |profile| profile.limits.client_timeout_us == TIMEOUT_US_SHORT),
+    ("clients send in bursts", |profile| profile.limits.client_burst_len > 1),
+    ("clients retry early", |profile| profile.limits.client_timeout_us == TIMEOUT_US_SHORT),
     ("clock drifts", |profile| profile.faults.clock_rate_per_mille > 0),
     ("messages may overtake each other", |profile| profile.faults.reorder),
     ("messages take 10 ms or more", |profile| profile.faults.delay_mean_us >= 10_000),
@@ -416,7 +416,7 @@ impl FaultRates {
 
     /// Enables forged messages from one member in half of the runs. A separate random generator keeps the other settings unchanged.
     fn with_forgery(mut self, rng: &mut Rng) -> FaultRates {
-        let place = CLASSES.iter().position(|class| *class == Class::Forgery).expect("it is one of them");
+        let place = CLASSES.iter().position(|class| *class == Class::Forgery).expect("the class is listed");
         self.weights[place] = half(rng, |rng| rng.between(1, 10));
         self
     }
@@ -498,7 +498,7 @@ const STANDARD_TURN_DELAY_US: u64 = TURN_DELAY_US_LONG;
 /// The number of entries after which a snapshot is due in `Profile::standard`.
 const STANDARD_SNAPSHOT_ENTRIES: u64 = 100;
 
-/// The maximum delay before a node processes its inputs, in microseconds. `TURN_DELAY_US_LONG` is the value for a busy computer.
+/// The maximum delay before a node processes its inputs, in microseconds. `TURN_DELAY_US_LONG` is the value for a busy host.
 const TURN_DELAY_US: u64 = 40;
 const TURN_DELAY_US_LONG: u64 = 2_000;
 
@@ -559,7 +559,7 @@ fn rarely(rng: &mut Rng, extreme: u64, ordinary: u64) -> u64 {
 fn draw_tables(rng: &mut Rng) -> SessionLimits {
     let ordinary = SessionLimits::default();
     let mut few = |most: u64, ordinary: usize| match rng.chance(250) {
-        true => usize::try_from(rng.between(1, most - 1)).expect("few fit"),
+        true => usize::try_from(rng.between(1, most - 1)).expect("the value is small"),
         false => ordinary,
     };
     let max_keys_len = few(MAX_KEYS_FEW as u64, ordinary.max_keys_len);

@@ -17,7 +17,7 @@ use crate::world::{Report, World};
 
 /// Runs a state machine on simulated clusters, one for each seed, until a rule is broken.
 ///
-/// Each seed draws a cluster of one to five nodes with up to eight clients and a mix of faults: loss of power, kills, partitions, lost
+/// Each seed draws a cluster of one to five nodes with up to eight clients and a mix of faults: power loss, kills, partitions, lost
 /// and late messages, failing disks. Every write of a client carries a command of the machine. The following rules must hold:
 ///
 /// - all nodes give the same reply to the same command, and have the same state after it;
@@ -46,7 +46,7 @@ use crate::world::{Report, World};
 /// #         Ok(())
 /// #     }
 /// # }
-/// Simulation::new(Counter::default, |chance| chance.below(100)).seeds(1..=2).check();
+/// Simulation::new(Counter::default, |rng| rng.below(100)).seeds(1..=2).check();
 /// ```
 ///
 /// A seed reproduces every decision of the simulator. Other inputs of a state machine, such as hash map order or the system clock, are
@@ -73,7 +73,7 @@ pub struct Failure {
     pub seed: u64,
     /// How many seeds were run, this one included.
     pub runs: u64,
-    /// The broken rule, the entry at which it broke, and the preceding commands.
+    /// The violation, the entry at which it broke, and the preceding commands.
     pub message: String,
     /// Whether the same seed ended in the same way when it was run once more.
     pub repeats: bool,
@@ -109,7 +109,7 @@ where
     /// If the range of seeds is empty.
     #[must_use]
     pub fn seeds(mut self, seeds: RangeInclusive<u64>) -> Simulation<S> {
-        assert!(!seeds.is_empty(), "a simulation has at least one seed");
+        assert!(!seeds.is_empty(), "the range of seeds must not be empty");
         self.seeds = seeds;
         self
     }
@@ -120,7 +120,7 @@ where
     /// If `seconds` is 0 or more than an hour. A run keeps all replies in memory, so its length is limited.
     #[must_use]
     pub fn seconds(mut self, seconds: u64) -> Simulation<S> {
-        assert!((1..=MAX_SECONDS).contains(&seconds), "faults strike for a second to an hour");
+        assert!((1..=MAX_SECONDS).contains(&seconds), "seconds must be between 1 and 3600");
         self.seconds = seconds;
         self
     }
@@ -200,7 +200,7 @@ where
     fn selected(&self) -> (RangeInclusive<u64>, bool) {
         match std::env::var(SEED_VARIABLE) {
             Ok(text) => {
-                let seed = text.parse().expect("QUORATE_SIM_SEED is the number that a failure names");
+                let seed = text.parse().expect("QUORATE_SIM_SEED must be a number");
                 (seed..=seed, true)
             }
             Err(_) => (self.seeds.clone(), false),
@@ -211,7 +211,7 @@ where
     fn summary(&self, report: &Report) -> String {
         let (seeds, _) = self.selected();
         format!(
-            "seeds {} to {}: all rules held; {} commands answered under {} leaders in {} simulated seconds",
+            "seeds {} to {}: all checks passed; {} commands acknowledged, {} leaders in {} simulated seconds",
             seeds.start(),
             seeds.end(),
             report.acknowledged,
@@ -250,16 +250,16 @@ impl fmt::Display for Failure {
         let seed = self.seed;
         writeln!(f, "seed {seed}: {}", self.message)?;
         if self.repeats {
-            writeln!(f, "run once more, it ends in the same way; seeds run: {}", self.runs)?;
+            writeln!(f, "the failure is reproducible; seeds run: {}", self.runs)?;
         } else {
             writeln!(
                 f,
-                "run once more, it ends otherwise, so the machine takes something from outside: the order of a hash map, a \
-                 clock, chance; seeds run: {}",
+                "the failure is not reproducible, so the state machine depends on something outside the log, such as hash map \
+                 order, a clock or random numbers; seeds run: {}",
                 self.runs
             )?;
         }
-        writeln!(f, "repeat it with every event as a line: {}", command_to_repeat(seed))?;
+        writeln!(f, "replay with a full trace: {}", command_to_repeat(seed))?;
         write!(f, "failing seed {seed}")
     }
 }
@@ -298,7 +298,7 @@ fn apply<S: StateMachine>(
 fn decoded<C: Codec>(rule: &'static str, bytes: &Bytes) -> Result<C, FailedCheck> {
     match C::decode(bytes) {
         Ok(value) if encoded(&value) == *bytes => Ok(value),
-        Ok(_) => Err(FailedCheck { rule, what: "written once more, its bytes differ".into() }),
+        Ok(_) => Err(FailedCheck { rule, what: "re-encoding gives different bytes".into() }),
         Err(error) => Err(FailedCheck { rule, what: error.to_string() }),
     }
 }
@@ -326,8 +326,8 @@ fn command_to_repeat(seed: u64) -> String {
     }
 }
 
-const COMMAND_RULE: &str = "a command is read back as it was written";
-const REPLY_RULE: &str = "a reply is read back as it was written";
+const COMMAND_RULE: &str = "a command survives encoding and decoding";
+const REPLY_RULE: &str = "a reply survives encoding and decoding";
 
 /// The variable of the environment that names the one seed to run.
 const SEED_VARIABLE: &str = "QUORATE_SIM_SEED";

@@ -23,7 +23,7 @@ use crate::workload::user_machine::{CommandGenerator, UserFactory};
 use crate::world::env::Env;
 use crate::world::event::Event;
 
-/// A simulated client that sends writes and reads, and checks the answers.
+/// A simulated client that sends writes and reads, and checks the responses.
 #[derive(Debug)]
 pub struct Client {
     id: ClientId,
@@ -51,7 +51,7 @@ pub struct Client {
     not_accepted: Vec<u64>,
     /// The sequence number of the client's most recently scheduled wake-up. The client ignores wake-ups with lower numbers.
     alarm: u64,
-    /// The first answer of each operation: every later one must be the same.
+    /// The first response of each operation: every later one must be the same.
     replies: BTreeMap<u64, Bytes>,
     acknowledged: Vec<u64>,
     /// Each client appends values to its own list in the test state machine. This is the last value that this client has sent for its list.
@@ -155,7 +155,7 @@ impl Client {
         waits.then(|| {
             let times = self.attempts;
             format!(
-                "{} waits for operation {}, asked {times} times: {}",
+                "{} waits for operation {}, sent {times} times: {}",
                 self.label(),
                 self.operation,
                 self.activity.describe()
@@ -168,7 +168,7 @@ impl Client {
         self.activity == Activity::Idle && self.operation_final.is_some_and(|last| self.operation >= last)
     }
 
-    /// Called when the client's timer fires. The client begins its next operation, or retries its unanswered operation.
+    /// Called when the client's timer fires. The client begins its next operation, or retries its unfinished operation.
     pub fn on_wake(&mut self, env: &mut Env, alarm: u64) {
         if alarm != self.alarm || self.is_done() {
             return;
@@ -176,11 +176,11 @@ impl Client {
         if self.activity == Activity::Idle {
             self.begin(env);
         } else if self.gives_up() {
-            env.count("client gave up a request");
+            env.count("client abandoned a request");
             env.recorder.on_given_up(self.id);
             self.begin(env);
         } else {
-            env.count("client repeated a request");
+            env.count("client retried a request");
         }
         self.attempt(env);
     }
@@ -368,7 +368,7 @@ impl Client {
         let is_open = operation == self.operation && self.activity != Activity::Idle;
         match response.kind {
             ResponseKind::Proposed(Ok(_)) if is_open && self.loses_response(env) => {
-                env.count("client repeated a request after the time of its key");
+                env.count("client retried after its key could expire");
                 self.set_alarm(env, LOST_RESPONSE_US);
                 Ok(())
             }
@@ -400,7 +400,7 @@ impl Client {
         if let Some(first) = self.replies.get(&operation).filter(|first| **first != reply) {
             let (first, later) = (describe(first), describe(&reply));
             let what = format!("operation {operation} of {}: first {first}; later {later}", self.label());
-            return Err(Violation::safety("the same request gets the same answer", what));
+            return Err(Violation::safety("a retried request gets the same reply", what));
         }
         if !is_open {
             return Ok(());
@@ -409,7 +409,7 @@ impl Client {
             let asked = Combined::<Append>::decode(body);
             let decoded = asked.and_then(|asked| Ok((asked.builtin, Combined::<Appended>::decode(&reply)?)));
             let Ok((append, Combined { builtin: appended, user })) = decoded else {
-                return self.broken("an answer decodes", operation);
+                return self.broken("every reply decodes", operation);
             };
             if let (Some(user_check), Some(reply)) = (&env.user_check, user) {
                 user_check.on_acknowledged(&self.label(), appended.entry.index, &reply)?;
@@ -423,7 +423,7 @@ impl Client {
             } else if appended.position + 1 == append.value && has_expected_revision(&append, &appended) {
                 self.acknowledged.push(append.value);
             } else {
-                return self.broken("the writes of one client are applied in their order", operation);
+                return self.broken("the writes of a client are applied in order", operation);
             }
             env.recorder.on_appended(self.id, &appended);
             env.checks.linearizable.on_acknowledged(appended.entry.index);
@@ -440,7 +440,7 @@ impl Client {
             | ProposeError::DiskFull
             | ProposeError::Removed
             | ProposeError::Stopped { sent: false } => {
-                assert!(error.applied() == WasApplied::No, "what the API promises of {error:?}");
+                assert!(error.applied() == WasApplied::No, "the documented status of {error:?}");
                 self.on_not_accepted(env);
                 Ok(())
             }
@@ -453,7 +453,7 @@ impl Client {
                 Ok(())
             }
             _ => self.broken(
-                "a sound request that was not answered yet is never refused for good",
+                "a valid request is never rejected permanently",
                 self.operation,
             ),
         }
@@ -494,7 +494,7 @@ impl Client {
         if !is_key {
             (self.sequence, self.sessions_left) = (0, self.sessions_left + 1);
         }
-        env.count("client was told that its request is forgotten");
+        env.count("client's request id expired");
         self.end_without_reply(env);
         self.set_alarm(env, if is_key { KEY_DELAY_MS * 1_000 } else { BURST_PAUSE_US });
     }
@@ -506,18 +506,18 @@ impl Client {
 
     fn on_read(&mut self, env: &mut Env, saw: Index, list_len: usize) -> Result<(), Violation> {
         let Activity::Reading { floor, list_len: known, .. } = self.activity else {
-            return self.broken("a read is answered as a read", self.operation);
+            return self.broken("a read gets a read response", self.operation);
         };
         env.checks.linearizable.on_read(self.id, floor, saw)?;
         if list_len < known {
-            return self.broken("a read shows all that was acknowledged to its client", self.operation);
+            return self.broken("a client reads its own writes", self.operation);
         }
         env.recorder.on_read_completed(self.id, list_len);
         if let Some(resend) = self.resend.as_mut().filter(|resend| resend.reads_first) {
             let value = appends(&resend.body).value;
             resend.reads_first = false;
             if list_len as u64 >= value {
-                env.count("client found a forgotten write");
+                env.count("client found an expired write applied");
                 self.acknowledged.push(value);
                 self.resend = None;
             }
@@ -551,12 +551,12 @@ impl Client {
         if self.moves_machine && len > 0 {
             let instance = state.registry().instance("lifecycle", &self.label());
             if !instance.is_ok_and(|instance| instance.revision == len) {
-                return wrong("a declared machine has moved once for each value", len);
+                return wrong("a declared machine makes one transition per write", len);
             }
         }
         match counts.last_key_value() {
             Some((value, _)) if *value > self.value_last => {
-                wrong("nothing is applied that nobody wrote", *value)
+                wrong("only proposed values are applied", *value)
             }
             Some(_) | None => Ok(()),
         }
@@ -594,7 +594,7 @@ impl Client {
 impl Activity {
     fn describe(&self) -> String {
         match self {
-            Activity::Idle => "rests".into(),
+            Activity::Idle => "idle".into(),
             Activity::Proposing(envelope) => {
                 let id = format!("{:?}", envelope.request_id);
                 match sent(envelope) {
@@ -674,7 +674,7 @@ const MAX_TIMEOUT_DOUBLINGS: u32 = 10;
 
 const MAX_TIMEOUT_US: u64 = 2_000_000;
 
-/// After how long a client that lost an answer repeats its request, in microseconds.
+/// After how long a client that lost a response repeats its request, in microseconds.
 const LOST_RESPONSE_US: u64 = (KEY_DELAY_MS + 1_000) * 1_000;
 /// The mean pause within a burst of operations, in microseconds.
 const BURST_PAUSE_US: u64 = 200;

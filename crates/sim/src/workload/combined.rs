@@ -1,5 +1,4 @@
-//! The state machine of a simulated node: the built-in test state machine (the ledger), and optionally a user's state machine (the
-//! guest). In commands and replies, the guest's bytes come first. Without a guest there are only the ledger's bytes.
+//! The state machine of a simulated node: the built-in ledger, optionally combined with a user's state machine.
 
 use std::io::{self, Read};
 

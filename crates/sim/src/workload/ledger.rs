@@ -1,6 +1,6 @@
 //! The state machine of the simulated workload. Each client appends unique values to a list, so a lost, repeated or invented write is
 //! visible in the list. Some clients also send an event to a declared machine with each value; that machine rejects duplicate or early
-//! events. Every apply updates a running hash, by which the nodes are compared at equal indices.
+//! events. Every apply updates a running hash, by which the nodes are compared at equal indexes.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
@@ -194,7 +194,7 @@ impl StateMachine for Ledger {
             self.fingerprints.push((context.entry.index, self.fingerprint));
             return;
         }
-        let (due_ms, value) = self.timers.pop_first().expect("a state without a timer is not woken");
+        let (due_ms, value) = self.timers.pop_first().expect("wake is called only when a timer is set");
         assert!(due_ms <= context.timestamp_ms, "no timer fires early");
         let words = [context.entry.index.0, context.timestamp_ms, due_ms, value];
         self.fingerprint = words.into_iter().fold(self.fingerprint, hash_word);

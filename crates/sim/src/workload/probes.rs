@@ -1,5 +1,5 @@
-//! Scouts are test reads and writes that the simulator sends directly to nodes during a fault. They probe both sides of a partition that lasts only
-//! milliseconds. Normal clients cannot do that: each client runs one operation at a time, and may still be waiting for an earlier answer.
+//! Probes are reads and writes that the simulator sends directly to nodes during a fault. They probe both sides of a partition that lasts only
+//! milliseconds. Normal clients cannot do that: each client runs one operation at a time, and may still be waiting for an earlier response.
 
 use std::collections::BTreeMap;
 
@@ -25,7 +25,7 @@ pub fn write_request(value: u64) -> Request {
     Request { name: RequestName { client: PROBES, operation: value }, kind: RequestKind::Propose(envelope) }
 }
 
-/// Sends test reads and writes to the nodes during a fault, and checks the answers.
+/// Sends test reads and writes to the nodes during a fault, and checks the responses.
 #[derive(Debug, Default)]
 pub(crate) struct Probes {
     /// The number of requests sent so far.
@@ -86,8 +86,8 @@ impl Probes {
             }
             ResponseKind::Proposed(Ok(reply)) => {
                 let Ok(Combined { builtin: appended, .. }) = Combined::<Appended>::decode(&reply) else {
-                    let what = format!("the answer to write {operation} of the scouts");
-                    return Err(Violation::safety("an answer decodes", what));
+                    let what = format!("the reply to probe write {operation}");
+                    return Err(Violation::safety("every reply decodes", what));
                 };
                 env.log_client(PROBES, || format!("<- append {operation}: {}", appended.entry));
                 self.acknowledged |= operation > self.before;

@@ -1,4 +1,4 @@
-//! Records the calls and answers of all clients as a history for the linearizability check. That check does not use log indices.
+//! Records the calls and responses of all clients as a history for the linearizability check. That check does not use log indexes.
 //!
 //! A simulated client appends values to a list in the state machine. The same request may also carry a command for an instance of a declared machine.
 //! Such a request is recorded as two operations: one on the list and one on the instance. Job commands are not recorded, because `check/jobs.rs`
@@ -27,7 +27,7 @@ impl Recorder {
     /// Records the start of a client's append in the history.
     pub fn on_append(&mut self, client: ClientId, append: &Append) {
         self.history.call(process(client), list(append.client), Call::Append(append.value));
-        // Job commands are not recorded, because `check/jobs.rs` checks them.
+        // Job commands are not recorded, because `check::jobs` checks them.
         let command = append.command.as_ref().filter(|command| !is_job(command));
         let asked = if let Some(Command::Create { id, .. }) = command {
             Some((id, Call::Create))
@@ -44,7 +44,7 @@ impl Recorder {
         }
     }
 
-    /// Records the answer to a client's append.
+    /// Records the response to a client's append.
     pub fn on_appended(&mut self, client: ClientId, appended: &Appended) {
         self.history.complete(process(client), Output::Number(appended.position));
         if self.history.is_open(machine_process(client)) {
@@ -112,7 +112,7 @@ fn event(trigger: &Trigger) -> Option<Event> {
     }
 }
 
-/// Converts the reply of a declared machine into an answer for the history. An unexpected reply becomes `Output::Refused`.
+/// Converts the reply of a declared machine into a response for the history. An unexpected reply becomes `Output::Refused`.
 fn moved(reply: &Reply) -> Output {
     let instance = |state: &str, revision| phase(state).map(|phase| InstanceState { phase, revision });
     if let Reply::Created(created) = reply {

@@ -12,7 +12,7 @@ pub struct ClientId(pub u32);
 
 impl fmt::Display for ClientId {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        if *self == PROBES { f.pad("scouts") } else { f.pad(&format!("c{}", self.0)) }
+        if *self == PROBES { f.pad("probes") } else { f.pad(&format!("c{}", self.0)) }
     }
 }
 

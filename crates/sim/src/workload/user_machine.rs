@@ -1,4 +1,4 @@
-//! Runs a user's state machine (the guest) in the simulator. Commands, replies and states become bytes here, so the rest of the simulator needs no
+//! Runs a user's state machine in the simulator. Commands, replies and states become bytes here, so the rest of the simulator needs no
 //! type parameter.
 
 use std::fmt;
@@ -53,7 +53,7 @@ pub(crate) struct ApplyResult {
     pub(crate) broken: Option<FailedCheck>,
 }
 
-/// A broken rule that is detected on a single state machine, without a comparison between nodes.
+/// A violation that is detected on a single state machine, without a comparison between nodes.
 #[derive(Clone, Debug)]
 pub(crate) struct FailedCheck {
     pub(crate) rule: &'static str,
@@ -124,7 +124,7 @@ impl UserMachine {
             let shown = self.factory.show(command);
             let message = format::panic(panic.as_ref());
             let text =
-                format!("{message}\n  the machine of {}, at {}, applying {shown}", self.place, context.entry);
+                format!("{message}\n  in the state machine of {}, at {}, applying {shown}", self.place, context.entry);
             resume_unwind(Box::new(text))
         });
         (self.snapshot, self.wake_at_ms) = (Some(snapshot), wake_at_ms);

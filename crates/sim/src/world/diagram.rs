@@ -99,7 +99,7 @@ impl Diagram {
 fn fold(quiet: &mut Vec<String>, rows: &mut Vec<String>, nodes: usize) {
     if quiet.len() > MAX_QUIET_ROWS {
         let folded = quiet.len() - MAX_QUIET_ROWS / 2;
-        rows.push(format!("{:TIME_WIDTH$}{}  {folded} heartbeats and answers", "", lines(nodes)));
+        rows.push(format!("{:TIME_WIDTH$}{}  {folded} heartbeats and responses", "", lines(nodes)));
         quiet.drain(..folded);
     }
     rows.append(quiet);
@@ -185,7 +185,7 @@ const MAX_QUIET_ROWS: usize = 6;
 mod tests {
     use super::{Diagram, NodeId};
 
-    /// Regression test: `quorate-sim replay` panicked for each run in which a node had joined.
+    /// Regression test: `quorate-verify replay` panicked for each run in which a node had joined.
     #[test]
     fn a_node_that_joined_gets_a_column() {
         let mut diagram = Diagram::default();

@@ -46,7 +46,7 @@ pub struct Env {
     pub checks: Checks,
     /// The recorded replies and states of the user's state machine, if the run has one.
     pub(crate) user_check: Option<UserMachineCheck>,
-    /// The history of the clients' calls and answers.
+    /// The history of the clients' calls and responses.
     pub recorder: Recorder,
     /// The text trace of the run.
     pub trace: Trace,
@@ -133,12 +133,12 @@ impl Env {
         Ok(())
     }
 
-    /// Lets `event` happen after `delay_us`.
+    /// Schedules `event` after `delay_us`.
     pub fn after(&mut self, delay_us: u64, event: Event) {
         self.at(self.now_us + delay_us, event);
     }
 
-    /// Lets `event` happen at `at_us`, which is not in the past.
+    /// Schedules `event` at `at_us`, which is not in the past.
     pub fn at(&mut self, at_us: u64, event: Event) {
         assert!(at_us >= self.now_us, "nothing is scheduled in the past");
         self.scheduled_len += 1;
@@ -160,7 +160,7 @@ impl Env {
         self.now_us = scheduled.at_us();
         let place = scheduled.place();
         self.free.push(u32::try_from(place).expect("places have 32 bits"));
-        let Waiting { number, event } = self.events[place].take().expect("what the queue names waits");
+        let Waiting { number, event } = self.events[place].take().expect("every queued slot holds an event");
         self.order = hash_word(hash_word(self.order, self.now_us), number);
         Some(event)
     }

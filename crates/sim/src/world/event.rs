@@ -39,14 +39,14 @@ pub enum Event {
     },
     /// A response arrives at a client.
     Response(Response),
-    /// The alarm of a client rings: the client has waited or paused for long enough.
+    /// A client's timer fires.
     Wake {
         /// The client to wake.
         client: ClientId,
         /// The number of the alarm. The client ignores all alarms but the newest.
         alarm: u64,
     },
-    /// The next scheduled fault strikes.
+    /// The next scheduled fault is injected.
     Fault,
     /// A node without a cluster takes a step of the bootstrap protocol.
     Bootstrap(Box<Step>),
@@ -75,23 +75,23 @@ pub enum Event {
     ResumeRolledBack {
         /// The node that runs on an older copy of its disk.
         node: NodeId,
-        /// The node that stands for election.
+        /// The node that campaigns.
         by: NodeId,
     },
     /// A second process of a node starts on an earlier copy of the node's disk, while the first process keeps running.
     StartDuplicate(NodeId),
     /// The process of a node dies, and is started again at once.
     CrashAndRestart(NodeId),
-    /// A node stands for election at once, even if it has just heard a leader.
+    /// A node campaigns at once, even if it has just heard a leader.
     ForceCampaign {
-        /// The node that stands for election.
+        /// The node that campaigns.
         by: NodeId,
         /// If set, the network starts to drop all messages from this node when the election begins.
         muted: Option<NodeId>,
     },
     /// An operator asks the leader to transfer its leadership to any other node.
     TransferLeadership,
-    /// The next step of the current ambush, a fault that isolates a leader with a lease.
+    /// The next step of the current lease attack.
     LeaseAttack,
     /// A node's disk works normally again: it has free space, and all its scheduled and random faults are cancelled.
     HealDisk(NodeId),
@@ -156,7 +156,7 @@ pub struct Fetch {
     pub max_bytes: usize,
 }
 
-/// One life of a node, from its start to its crash.
+/// Identifies one process of a node, from its start to its crash.
 #[derive(Copy, Clone, PartialEq, Eq, Debug)]
 pub struct ProcessId {
     /// The id of the node.

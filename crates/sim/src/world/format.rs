@@ -21,7 +21,7 @@ pub fn message(message: &PeerMessage) -> (&'static str, String) {
             "forward-reply",
             answers.iter().map(|(_, answer)| outcome(answer)).collect::<Vec<_>>().join(", "),
         ),
-        PeerMessage::ForwardRead { ticket } => ("read", format!("question {}", ticket.0 % TICKET_MODULUS)),
+        PeerMessage::ForwardRead { ticket } => ("read", format!("ticket {}", ticket.0 % TICKET_MODULUS)),
         PeerMessage::StatusRequest { .. } => ("status", String::new()),
         PeerMessage::StatusResponse { .. } => ("status-reply", String::new()),
         PeerMessage::AdminRequest { request, .. } => ("cluster", format!("{request:?}")),
@@ -57,7 +57,7 @@ pub fn write(write: &Write) -> String {
     let install = write
         .install
         .as_ref()
-        .map_or_else(String::new, |meta| format!(" behind the snapshot up to {},", meta.last));
+        .map_or_else(String::new, |meta| format!(" after the snapshot up to {},", meta.last));
     format!("write {:?}{install} [{}]{state}", write.number, ids(&write.entries))
 }
 
@@ -81,7 +81,7 @@ pub fn panic(panic: &(dyn Any + Send)) -> String {
     match (panic.downcast_ref::<String>(), panic.downcast_ref::<&str>()) {
         (Some(text), _) => text.clone(),
         (None, Some(text)) => (*text).to_owned(),
-        (None, None) => "without words".into(),
+        (None, None) => "(no message)".into(),
     }
 }
 

@@ -1,5 +1,6 @@
-//! One simulation run: nodes, clients, network and faults share one event queue. First faults are injected; then the cluster is healed
-//! and must converge.
+//! One simulation run. Faults are injected first; then the cluster is healed and must converge.
+//!
+//! [`World`] dispatches each [`event`] to a node, a client or the fault injector. They share an [`env::Env`], which holds virtual time, the event queue, the [`network`], the checks and the [`trace`].
 
 pub mod diagram;
 pub mod env;
@@ -81,7 +82,7 @@ pub struct Report {
     pub digest: u64,
 }
 
-/// A run that fails on purpose when the fault [`SELF_TEST_FAULT`] strikes, to test how failures are reported.
+/// A run that fails on purpose when the fault [`SELF_TEST_FAULT`] is injected, to test how failures are reported.
 #[derive(Copy, Clone, PartialEq, Eq, Debug)]
 pub enum SelfTest {
     /// The run panics.
@@ -191,7 +192,7 @@ impl World {
     /// Runs the whole simulation: the fault phase, the healing and the final checks.
     ///
     /// # Errors
-    /// The first rule that did not hold.
+    /// The first violation.
     pub fn run(&mut self) -> Result<Report, Violation> {
         self.begin()?;
         self.faults.schedule(&mut self.env);
@@ -405,7 +406,7 @@ impl World {
         env.checks.calm.watch(env.now_us, (leaders, leads), committed, max_pause_us)
     }
 
-    /// Panics or reports a broken rule if `self_test` is set, to test how failures are reported.
+    /// Panics or reports a violation if `self_test` is set, to test how failures are reported.
     fn fail_on_purpose(&self) -> Result<(), Violation> {
         let what = "this failure was requested".to_string();
         match self.self_test {
@@ -460,7 +461,7 @@ impl World {
         }
         for node in &healed {
             let applier = self.members[node].applier().expect("a converged node runs");
-            self.env.checks.replay.on_state(*node, "came to the end", applier)?;
+            self.env.checks.replay.on_state(*node, "finished the run", applier)?;
         }
         self.env.checks.replay.check_final(&self.env.profile.limits.tables)?;
         let state = healed.iter().find_map(|node| self.members[node].state()).expect("a converged node runs");
@@ -477,7 +478,7 @@ impl World {
     pub fn describe(&self) -> String {
         let committed: Index = self.env.checks.committed();
         let waiting = self.clients.iter().filter(|client| !client.is_done()).count();
-        let mut text = format!("committed {committed}, {waiting} clients wait");
+        let mut text = format!("committed {committed}, {waiting} clients waiting");
         for (node, member) in &self.members {
             text.push_str(&format!(
                 "\n  {}  applied {}",
@@ -496,7 +497,7 @@ impl World {
                 .map(NodeId::to_string)
                 .collect();
             if !muted.is_empty() {
-                text.push_str(&format!("\n  {from} is not heard by {}", muted.join(", ")));
+                text.push_str(&format!("\n  {from} cannot reach {}", muted.join(", ")));
             }
         }
         for waiting in self.clients.iter().filter_map(Client::waits_for) {
@@ -562,7 +563,7 @@ impl Report {
         self.shortest_us / SECOND_US
     }
 
-    /// The number of answered operations per second during the fault phase.
+    /// The number of completed operations per second during the fault phase.
     pub fn responses_per_second(&self) -> u64 {
         self.responses_under_faults * SECOND_US / self.faulty_us.max(1)
     }
@@ -618,7 +619,7 @@ fn handshake(env: &mut Env, members: &mut BTreeMap<NodeId, SimNode>, from: Proce
 }
 
 fn heal_links(env: &mut Env) {
-    env.log_world("net", || "all links are joined".into());
+    env.log_world("net", || "all links are restored".into());
     env.network.heal();
 }
 

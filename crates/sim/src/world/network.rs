@@ -31,7 +31,7 @@ pub struct NetworkOptions {
 }
 
 impl NetworkOptions {
-    /// A network in good health.
+    /// A fast, ordered network without faults.
     pub fn healthy() -> NetworkOptions {
         NetworkOptions {
             min_delay_us: 50,
@@ -70,9 +70,9 @@ pub struct NetworkCounters {
 /// The kinds of message that a fault can block.
 #[derive(Copy, Clone, PartialEq, Eq, Debug)]
 pub enum MessageKind {
-    /// Requests for votes and pre-votes, and their answers.
+    /// Requests for votes and pre-votes, and their responses.
     Vote,
-    /// Messages that carry log entries: append requests to a follower, and donations to a candidate.
+    /// Messages that carry log entries: append requests to a follower, and catch-up messages to a candidate.
     Append,
     /// A follower's acknowledgement or rejection of entries.
     AppendAnswer,
@@ -80,7 +80,7 @@ pub enum MessageKind {
     Heartbeat,
     /// Snapshot offers, requests and chunks, and the messages that repair damaged entries.
     Snapshot,
-    /// Clients' requests that one node hands to another, and their answers.
+    /// Clients' requests that one node hands to another, and their responses.
     Forward,
 }
 
@@ -317,12 +317,12 @@ impl Network {
         lost
     }
 
-    /// No message of this kind passes any more.
+    /// Drops all further messages of this kind.
     pub fn filter(&mut self, kind: MessageKind) {
         self.filter = Some(kind);
     }
 
-    /// No message with a body above `max_len` bytes passes any more, as when the path loses large packets.
+    /// Drops all further messages above `max_len` bytes, as when the path loses large packets.
     pub fn limit_len(&mut self, max_len: usize) {
         self.max_len = Some(max_len);
     }

@@ -19,7 +19,7 @@ impl Scheduled {
     }
 
     pub(crate) fn place(self) -> usize {
-        usize::try_from(self.0 & u128::from(u32::MAX)).expect("32 bits make a place in memory")
+        usize::try_from(self.0 & u128::from(u32::MAX)).expect("u32 fits in usize")
     }
 
     /// The number of the event's time slot, counted from the beginning of the run.
@@ -66,7 +66,7 @@ impl Queue {
                     return None;
                 }
                 self.begin_at(next.slot());
-                self.nearest().expect("what was later has come near")
+                self.nearest().expect("the event has moved into the ring")
             }
         };
         let slot = &mut self.ring[place];
@@ -134,7 +134,7 @@ mod tests {
     use crate::rng::Rng;
 
     #[test]
-    fn events_come_in_the_order_of_time_and_of_what_was_drawn_however_far_off_they_are() {
+    fn pops_in_the_same_order_as_a_heap() {
         let mut rng = Rng::new(7);
         let (mut queue, mut heap) = (Queue::new(), BinaryHeap::new());
         let mut now_us = 0;
@@ -142,7 +142,7 @@ mod tests {
             // The queue alternately grows and shrinks, and is sometimes empty.
             if rng.chance(if round / 1_000 % 2 == 0 { 520 } else { 480 }) {
                 let reach_us =
-                    *rng.pick(&[0, 1, 40, 1_000, 5_000, 100_000, 10_000_000]).expect("it has some");
+                    *rng.pick(&[0, 1, 40, 1_000, 5_000, 100_000, 10_000_000]).expect("the list is not empty");
                 let scheduled = Scheduled::new(now_us + rng.below(reach_us + 1), rng.below(4) << 32, round);
                 queue.push(scheduled);
                 heap.push(Reverse(scheduled));

@@ -84,13 +84,13 @@ impl Trace {
 /// The legend that explains the format of the trace lines.
 pub const LEGEND: &str = "\
 # seconds.micros who  what
-#   who   n1, n2 ...: a node; c1, c2 ...: a client; net, world: the surroundings
-#   -> n2 append t1 prev 1:3 [1:4..1:6] commit 3   a message leaves for n2: kind, the sender's term, entries term:index;
-#                     at the end when it arrives, after how many microseconds, or LOST
-#   write w5 [1:4..1:6] hard t2 vote n1    the log gets write 5: entries, and term and vote if they changed
-#   sync w5           all up to write 5 is durable; messages behind it leave now
-#   apply ..7         the state machine has applied all up to index 7
-#   n1 t2 leader last 2:9 commit 8 of n3   the state after a turn that changed it, and whom it follows
-#   c1 -> n2 / <- operation 4              a client asks n2 / is answered; c1:4 is value 4 of client 1 in its own list";
+#   who               n1, n2, ...: a node; c1, c2, ...: a client; net, world: the environment
+#   -> n2 append t1 prev 1:3 [1:4..1:6] commit 3  +250 us
+#                     a message to n2: its kind, the sender's term, entries as term:index, and its delay or LOST
+#   write w5 [1:4..1:6] hard t2 vote n1    log write 5: entries, and the term and vote if they changed
+#   sync w5           all writes up to 5 are durable; messages that waited for them are sent
+#   apply ..7         the state machine has applied all entries up to index 7
+#   n1 t2 leader last 2:9 commit 8         the node's status, after a turn that changed it
+#   c1 -> n2 operation 4, c1 <- operation 4    a request and its response; c1:4 is the fourth value of client 1";
 
 const MAX_LINES_KEPT: usize = 2_000_000;

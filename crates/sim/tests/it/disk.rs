@@ -11,16 +11,16 @@ const SECTOR: usize = 512;
 /// A disk with one file of eight sectors, each filled with its number.
 fn disk() -> SimDisk {
     let disk = SimDisk::new(Rng::stream(1, "disk"));
-    let file = disk.create("file").expect("a sound disk creates");
+    let file = disk.create("file").expect("a healthy disk creates");
     let bytes: Vec<u8> = (0..8_u8).flat_map(|number| [number; SECTOR]).collect();
-    disk.write_at(&file, &bytes, 0).expect("a sound disk writes");
-    disk.sync(&file).expect("a sound disk syncs");
-    disk.sync_dir("").expect("a sound disk syncs its names");
+    disk.write_at(&file, &bytes, 0).expect("a healthy disk writes");
+    disk.sync(&file).expect("a healthy disk syncs");
+    disk.sync_dir("").expect("a healthy disk syncs its names");
     disk
 }
 
 #[test]
-fn a_misdirected_read_gives_another_sector_once_and_changes_nothing() {
+fn a_misdirected_read_returns_another_sector_once() {
     let disk = disk();
     let file = disk.open("file").expect("the file is there");
     let read = || {
@@ -37,7 +37,7 @@ fn a_misdirected_read_gives_another_sector_once_and_changes_nothing() {
 }
 
 #[test]
-fn a_short_write_leaves_its_first_sectors_and_says_so() {
+fn a_short_write_stores_a_prefix_and_fails() {
     let disk = disk();
     let file = disk.open("file").expect("the file is there");
     disk.inject(Fault::ShortWrite, 0);
@@ -50,7 +50,7 @@ fn a_short_write_leaves_its_first_sectors_and_says_so() {
 }
 
 #[test]
-fn a_read_only_disk_allows_no_change_and_syncs_what_was_written_before() {
+fn a_read_only_disk_rejects_changes_but_syncs_earlier_writes() {
     let disk = disk();
     let file = disk.open("file").expect("the file is there");
     disk.write_at(&file, &[7; SECTOR], 0).expect("the disk can still be written");

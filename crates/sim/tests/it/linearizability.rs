@@ -41,20 +41,20 @@ fn check(kind: Kind, script: &str, linearizable: bool) {
 }
 
 #[test]
-fn a_read_shows_the_last_write_that_was_answered_before_it() {
+fn a_read_sees_the_last_completed_write() {
     check(Kind::Register, "1:W5 1=ok 2:R 2=5", true);
     check(Kind::Register, "1:W5 1=ok 2:R 2=0", false);
     check(Kind::Register, "1:W5 2:R 2=0 1=ok", true);
 }
 
 #[test]
-fn what_one_read_has_shown_no_later_read_takes_back() {
+fn reads_are_monotonic() {
     check(Kind::Register, "1:W5 2:R 2=5 3:R 3=0 1=ok", false);
     check(Kind::Register, "1:W5 2:R 3:R 2=5 3=0 1=ok", true);
 }
 
 #[test]
-fn an_unknown_write_may_show_at_any_later_time_or_never_but_not_come_and_go() {
+fn an_indeterminate_write_takes_effect_at_most_once() {
     check(Kind::Register, "1:W5 1? 2:R 2=0 2:R 2=0", true);
     check(Kind::Register, "1:W5 1? 2:R 2=0 2:R 2=5", true);
     check(Kind::Register, "1:W5 1? 2:R 2=5 2:R 2=0", false);
@@ -62,13 +62,13 @@ fn an_unknown_write_may_show_at_any_later_time_or_never_but_not_come_and_go() {
 }
 
 #[test]
-fn a_refused_write_must_never_show() {
+fn a_refused_write_is_never_visible() {
     check(Kind::Register, "1:W5 1=no 2:R 2=0", true);
     check(Kind::Register, "1:W5 1=no 2:R 2=5", false);
 }
 
 #[test]
-fn a_repeated_addition_shows() {
+fn a_duplicated_addition_is_detected() {
     check(Kind::Counter, "1:+1 1=1 2:+1 2=2", true);
     check(Kind::Counter, "1:+1 1=ok 2:R 2=2", false);
     check(Kind::Counter, "1:+1 1? 2:+1 2? 3:R 3=2", true);
@@ -76,14 +76,14 @@ fn a_repeated_addition_shows() {
 }
 
 #[test]
-fn two_appends_never_share_a_place() {
+fn two_appends_never_share_a_position() {
     check(Kind::List, "1:A7 2:A8 1=0 2=1", true);
     check(Kind::List, "1:A7 2:A8 1=0 2=0", false);
     check(Kind::List, "1:A7 1=1 2:A8 2=0", false);
 }
 
 #[test]
-fn the_search_agrees_with_trying_every_order_on_ten_thousand_small_histories() {
+fn the_search_agrees_with_brute_force() {
     let mut rng = Rng::stream(1, "small histories");
     let (mut good, mut bad) = (0, 0);
     for number in 0..10_000 {
@@ -104,14 +104,14 @@ fn the_search_agrees_with_trying_every_order_on_ten_thousand_small_histories() {
             "history {number}: {verdict:?}: {:#?}",
             history.operations()
         );
-        assert!(linearizable || forged, "an honest history is linearizable: {:#?}", history.operations());
+        assert!(linearizable || forged, "a valid history is linearizable: {:#?}", history.operations());
         *(if linearizable { &mut good } else { &mut bad }) += 1;
     }
     assert!(good > 3_000 && bad > 3_000, "both kinds are among them: {good} good, {bad} bad");
 }
 
 #[test]
-fn a_large_honest_history_is_linearizable_and_a_forged_one_is_not() {
+fn a_large_valid_history_passes_and_a_forged_one_fails() {
     let shape = HistoryShape {
         operations: 2_000,
         clients: 20,
@@ -133,7 +133,7 @@ fn a_large_honest_history_is_linearizable_and_a_forged_one_is_not() {
 }
 
 #[test]
-fn the_deadline_ends_a_hard_search_without_a_verdict() {
+fn the_step_limit_ends_a_hard_search() {
     // Build a hard history: 20 additions with unknown outcomes, then a read of a value that none of their 2^20 subsets adds up to.
     let mut history = History::default();
     let object = Object { kind: Kind::Counter, number: 1 };
@@ -150,7 +150,7 @@ fn the_deadline_ends_a_hard_search_without_a_verdict() {
 
 /// Regression test: the checker stopped at the first object that reached the step limit, and so missed a violation on another object.
 #[test]
-fn an_object_without_a_verdict_hides_no_broken_one() {
+fn an_undecided_object_does_not_hide_a_violation() {
     let mut history = History::default();
     let [hard, wrong] = [1, 2].map(|number| Object { kind: Kind::Counter, number });
     for process in 0..20 {

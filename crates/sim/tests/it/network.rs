@@ -22,7 +22,7 @@ fn packet(from: NodeId, to: NodeId) -> Packet {
 }
 
 #[test]
-fn a_reset_loses_what_is_under_way_and_nothing_later() {
+fn a_reset_drops_only_messages_in_flight() {
     let mut network = network(NetworkOptions::healthy());
     network.reset(10, ONE, TWO);
     assert!(network.lost_in_reset(9, pid(ONE, 1), TWO));
@@ -32,7 +32,7 @@ fn a_reset_loses_what_is_under_way_and_nothing_later() {
 }
 
 #[test]
-fn nothing_of_an_earlier_life_arrives_once_a_later_one_was_heard() {
+fn a_new_process_supersedes_messages_of_the_old_one() {
     let mut network = network(NetworkOptions::healthy());
     assert!(!network.lost_in_reset(5, pid(ONE, 1), TWO));
     assert!(!network.lost_in_reset(9, pid(ONE, 2), TWO));
@@ -41,7 +41,7 @@ fn nothing_of_an_earlier_life_arrives_once_a_later_one_was_heard() {
 }
 
 #[test]
-fn a_kind_or_size_that_does_not_pass_is_lost_until_the_links_are_healed() {
+fn filters_drop_messages_until_healed() {
     let mut network = network(NetworkOptions::healthy());
     network.filter(MessageKind::Append);
     assert_eq!(network.route(0, packet(ONE, TWO)), LOST);

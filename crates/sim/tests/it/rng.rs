@@ -1,9 +1,9 @@
-//! The generator must draw the same numbers for ever: the corpus of failing seeds depends on it.
+//! The generator must draw the same numbers forever: the corpus of failing seeds depends on it.
 
 use quorate_sim::rng::Rng;
 
 #[test]
-fn split_mix_and_xoshiro_draw_their_published_numbers() {
+fn output_matches_the_reference_implementation() {
     // The expected values are the first three outputs of the reference implementation of xoshiro256**. Its initial state came from SplitMix64 with seed 0.
     let mut rng = Rng::new(0);
     assert_eq!(

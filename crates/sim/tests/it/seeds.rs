@@ -18,36 +18,36 @@ fn check_world(seed: u64, mut world: World) -> quorate_sim::world::Report {
 }
 
 #[test]
-fn the_same_seed_gives_the_same_run_line_for_line() {
+fn a_seed_determines_the_trace() {
     let (first, second) = (check(2, TraceMode::Fingerprint), check(2, TraceMode::Fingerprint));
     assert_eq!(first.fingerprint, second.fingerprint);
     assert_eq!(first.events, second.events);
 }
 
 #[test]
-fn a_trace_changes_nothing_in_the_run() {
+fn tracing_does_not_affect_the_run() {
     assert_eq!(check(4, TraceMode::Off).events, check(4, TraceMode::Keep).events);
 }
 
 #[test]
-fn fresh_seeds_hold_and_the_faults_that_they_draw_happen() {
+fn random_runs_pass_and_inject_faults() {
     let mut sum = quorate_sim::world::Report::default();
     for seed in 1012..=1019 {
         sum.add(&check(seed, TraceMode::Off));
     }
-    assert!(sum.acknowledged > 1_000 && sum.reads > 100, "the clients get answers: {sum:?}");
-    assert!(sum.shortest_seconds() >= 60, "faults strike for a minute at least: {sum:?}");
+    assert!(sum.acknowledged > 1_000 && sum.reads > 100, "the clients get responses: {sum:?}");
+    assert!(sum.shortest_seconds() >= 60, "faults last at least a minute: {sum:?}");
     for fault in
-        ["power loss of all", "kill", "partition", "pause", "disk stall", "message lost", "message repeated"]
+        ["power loss of all", "kill", "partition", "pause", "disk stall", "message lost", "message duplicated"]
     {
         assert!(sum.counters.get(fault).is_some_and(|count| *count > 0), "{fault} never happened");
     }
 }
 
 /// Regression test: a lease bug is visible only for a few milliseconds, so the simulator needs a fault that targets that moment. Without this fault,
-/// five of six planted lease bugs went undetected.
+/// five of six deliberate lease bugs went undetected.
 #[test]
-fn an_ambush_asks_a_leader_with_a_lease_after_another_has_written() {
+fn a_lease_attack_probes_the_old_leader_after_a_new_write() {
     let mut sum = quorate_sim::world::Report::default();
     for seed in 1..=4 {
         let drawn = Profile::draw(seed);
@@ -65,16 +65,16 @@ fn an_ambush_asks_a_leader_with_a_lease_after_another_has_written() {
         sum.add(&check_world(seed, World::with_profile(seed, profile, TraceMode::Off)));
     }
     let count = |name| sum.counters.get(name).copied().unwrap_or(0);
-    let begun = count("ambush of a leader with a lease");
-    let written = count("ambush: the first one was asked after a write of another");
+    let begun = count("lease attack");
+    let written = count("lease attack: old leader probed after a new write");
     assert!(begun > 20, "a leader has a lease most of the time: {begun}");
-    assert!(4 * written > begun, "most come to the moment that they aim at: {written} of {begun}");
+    assert!(4 * written > begun, "many attacks reach the critical moment: {written} of {begun}");
 }
 
-/// A hostile member sends messages that a correct node would never send. These messages must not stop a node or change committed entries. The cluster
+/// An attacker sends messages that a correct node would never send. These messages must not stop a node or change committed entries. The cluster
 /// must still serve requests afterwards. Known bug Q07.
 #[test]
-fn a_hostile_member_stops_nobody() {
+fn forged_messages_stop_no_node() {
     let mut sum = quorate_sim::world::Report::default();
     for seed in 1..=6 {
         let drawn = Profile::draw(seed);
@@ -97,8 +97,8 @@ fn a_hostile_member_stops_nobody() {
         let world = World::with_profile(seed, profile.lasting(20 * SECOND_US), TraceMode::Off);
         sum.add(&check_world(seed, world));
     }
-    let refused = sum.counters.get("hostile: message refused").copied().unwrap_or(0);
-    assert!(refused > 1_000, "most of what it says is refused: {refused}");
+    let refused = sum.counters.get("forgery: message rejected").copied().unwrap_or(0);
+    assert!(refused > 1_000, "most forged messages are rejected: {refused}");
     assert!(sum.responses_under_faults > 100, "the others go on serving: {sum:?}");
 }
 
@@ -134,7 +134,7 @@ fn wiped_disks_lose_nothing() {
 /// Nodes restart on older copies of their disks, or a second process starts on such a copy. Power losses and link failures happen too. No
 /// acknowledged write may be lost. If a peer tells a node that its disk is outdated, the node must not vote until it has caught up. Known bug Q01.
 #[test]
-fn older_copies_of_disks_lose_nothing() {
+fn rolled_back_disks_lose_nothing() {
     let mut sum = quorate_sim::world::Report::default();
     for seed in 1..=12 {
         let drawn = Profile::draw(seed);
@@ -150,7 +150,7 @@ fn older_copies_of_disks_lose_nothing() {
         let profile = Profile { calm: false, nodes, clients: 3, faults, ..drawn }.lasting(20 * SECOND_US);
         sum.add(&check_world(seed, World::with_profile(seed, profile, TraceMode::Off)));
     }
-    for what in ["older copy of a disk put back", "older start refused", "older of two processes stopped"] {
+    for what in ["disk rolled back", "stale start rejected", "older of two processes stopped"] {
         assert!(sum.counters.get(what).is_some_and(|count| *count > 0), "{what}: {:?}", sum.counters);
     }
 }

@@ -1,4 +1,4 @@
-//! Tests of a user's state machine in the simulator: a correct machine passes, each planted bug breaks the expected rule, and the
+//! Tests of a user's state machine in the simulator: a correct machine passes, each deliberate bug fails the expected check, and the
 //! failure message says where the run failed and how to repeat it.
 
 use std::collections::BTreeSet;
@@ -14,7 +14,7 @@ use quorate_sim::runner::profile::Profile;
 use quorate_sim::world::trace::TraceMode;
 use quorate_sim::{Failure, Rng, Simulation};
 
-/// A bug that is planted in the test state machine.
+/// A deliberate bug in the test state machine.
 #[derive(Copy, Clone, PartialEq, Eq, Debug)]
 enum Bug {
     None,
@@ -28,15 +28,15 @@ enum Bug {
     NoRestore,
     /// The state machine panics at its fifth command.
     Panics,
-    /// Planted bug: decoding a command truncates the command's `coins` field to eight bits.
+    /// Decoding a command truncates the command's `coins` field to eight bits.
     LossyCommand,
-    /// Planted bug: decoding a reply fails if the reply's `commands` field is 7.
+    /// Decoding a reply fails if the reply's `commands` field is 7.
     LossyReply,
     /// `wake` changes the state differently on each instance of the state machine.
     NondeterministicWake,
     /// `wake_at_ms` returns different times on different nodes.
     NondeterministicTimer,
-    /// Planted bug: the state machine loses its timer when it restores a snapshot.
+    /// The state machine loses its timer when it restores a snapshot.
     TimerForgotten,
 }
 
@@ -153,23 +153,23 @@ fn jars(bug: Bug) -> Simulation<Jar> {
 
 /// Runs the simulation with the given bug and returns the first failure, which must break `rule`.
 fn check(bug: Bug, exit_code: u8, rule: &str) -> Failure {
-    let failure = jars(bug).run().expect_err("the mistake is caught");
+    let failure = jars(bug).run().expect_err("the bug is caught");
     assert!(failure.message.contains(rule), "{bug:?} breaks \"{rule}\", not this: {failure}");
     assert_eq!(failure.exit_code, exit_code, "{failure}");
     failure
 }
 
 #[test]
-fn a_sound_machine_holds() {
-    let report = jars(Bug::None).run().expect("it is sound");
-    assert!(report.acknowledged > 500, "clients get answers: {report:?}");
+fn a_correct_state_machine_passes() {
+    let report = jars(Bug::None).run().expect("the state machine is correct");
+    assert!(report.acknowledged > 500, "clients get responses: {report:?}");
     let kills = ["kill", "power loss", "partition"].map(|fault| report.counters.get(fault));
     assert!(kills.iter().flatten().count() > 1, "faults happen: {:?}", report.counters);
 }
 
 /// Regression test: the simulator never called `wake_at_ms` and `wake` of a user's state machine, and reported success.
 #[test]
-fn mistakes_in_timers_are_caught() {
+fn timer_bugs_are_caught() {
     check(Bug::NondeterministicWake, 11, "wake(): both replied nothing");
     check(Bug::NondeterministicTimer, 11, "`wake_at_ms` of ");
     let forgetful = jars(Bug::TimerForgotten).state(|jar| jar.commands.to_string());
@@ -185,34 +185,34 @@ fn replies_that_differ_are_caught() {
 }
 
 #[test]
-fn states_that_differ_without_any_reply_that_shows_it_are_caught() {
+fn hidden_state_divergence_is_caught() {
     check(Bug::NondeterministicState, 11, "every node has the same state");
     let shown = jars(Bug::NondeterministicState).state(|jar| format!("secret {}", jar.secret));
-    let failure = shown.run().expect_err("the mistake is caught");
+    let failure = shown.run().expect_err("the bug is caught");
     assert!(failure.message.contains("then had secret 1"), "the states are shown: {failure}");
     let blind = jars(Bug::NondeterministicState).state(|jar| format!("{} coins", jar.coins));
     blind.seeds(1..=2).run().expect("nobody looks at the secret");
 }
 
 #[test]
-fn one_node_alone_is_held_against_the_log() {
+fn a_single_node_is_compared_with_a_replay() {
     let jars = jars(Bug::NondeterministicReply).seconds(2);
     let alone = (1..=50).filter(|seed| Profile::draw(*seed).nodes == 1);
     let rules: BTreeSet<String> =
         alone.map(|seed| jars.replay(seed, TraceMode::Off).0.rule().to_owned()).collect();
     // Even with a single node, two checks detect nondeterministic replies. One compares the node's replies before and after a
     // restart; the other compares them with a final replay of the log.
-    let expected = ["every node gives the same reply", "the log in order gives the replies of the nodes"];
+    let expected = ["every node gives the same reply", "replaying the log gives the same replies"];
     assert_eq!(rules, expected.map(String::from).into());
 }
 
 #[test]
-fn what_a_snapshot_leaves_out_is_caught() {
-    // The simulator can detect an incomplete snapshot at a restart, when a node installs a snapshot, or in the final check. The first broken rule
+fn an_incomplete_snapshot_is_caught() {
+    // The simulator can detect an incomplete snapshot at a restart, when a node installs a snapshot, or in the final check. The first violation
     // differs between these cases, so the test accepts any rule in the list `rules`.
     let failure = check(Bug::IncompleteSnapshot, 11, "");
     let rules = [
-        "a restored machine goes on as the one that wrote",
+        "a restored state machine behaves like the original",
         "every node gives the same reply",
         "every node has the same state",
     ];
@@ -222,36 +222,36 @@ fn what_a_snapshot_leaves_out_is_caught() {
 }
 
 #[test]
-fn a_codec_that_loses_something_is_caught() {
-    check(Bug::LossyCommand, 11, "a command is read back as it was written");
-    let failure = check(Bug::LossyReply, 11, "a reply is read back as it was written");
+fn a_lossy_codec_is_caught() {
+    check(Bug::LossyCommand, 11, "a command survives encoding and decoding");
+    let failure = check(Bug::LossyReply, 11, "a reply survives encoding and decoding");
     assert!(failure.message.contains("seven is not taken"), "{failure}");
 }
 
 #[test]
-fn a_panic_is_told_with_its_place() {
+fn a_panic_names_the_node_and_the_command() {
     let failure = check(Bug::Panics, 10, "panic: the jar is full");
     assert!(failure.message.contains("the machine of n"), "the node is named: {failure}");
     assert!(failure.message.contains("applying Put { coins: "), "so is the command: {failure}");
 }
 
 #[test]
-fn an_invariant_is_held_after_each_command() {
+fn the_invariant_is_checked_after_each_command() {
     let few = |jar: &Jar| {
         if jar.commands < 4 { Ok(()) } else { Err(format!("{} commands", jar.commands)) }
     };
     let failure = jars(Bug::None).invariant(few).run().expect_err("more commands come");
     assert_eq!(failure.exit_code, 11);
     assert!(failure.message.contains("safety: the invariant holds: at "), "{failure}");
-    assert!(failure.message.contains(": 4 commands\n  the commands before it:\n"), "{failure}");
+    assert!(failure.message.contains(": 4 commands\n  preceding commands:\n"), "{failure}");
     assert_eq!(failure.message.matches(" -> Count").count(), 3, "three came before it: {failure}");
 }
 
 #[test]
 fn a_failure_names_the_seed_first_and_last_and_how_to_repeat_it() {
     let failed = catch_unwind(|| jars(Bug::IncompleteSnapshot).seeds(3..=40).check());
-    let words = failed.expect_err("the mistake is caught");
-    let words = words.downcast_ref::<String>().expect("a failure has words");
+    let words = failed.expect_err("the bug is caught");
+    let words = words.downcast_ref::<String>().expect("the panic has a message");
     let seed =
         words.strip_prefix("seed ").and_then(|rest| rest.split_once(':')).expect("the seed is first").0;
     assert!(words.ends_with(&format!("\nfailing seed {seed}")), "{words}");
@@ -260,19 +260,19 @@ fn a_failure_names_the_seed_first_and_last_and_how_to_repeat_it() {
     let this =
         "user_machine::a_failure_names_the_seed_first_and_last_and_how_to_repeat_it -- --exact --nocapture";
     assert!(words.contains(&repeat) && words.contains(this), "{words}");
-    assert!(words.contains("run once more, it ends in the same way; "), "{words}");
+    assert!(words.contains("the failure is reproducible; "), "{words}");
 }
 
 #[test]
-fn a_machine_that_takes_from_outside_is_told_so() {
+fn an_unreproducible_failure_is_reported_as_such() {
     let failure = check(Bug::NondeterministicReply, 11, "same reply");
     let record =
-        failure.to_string().contains("it ends otherwise, so the machine takes something from outside");
+        failure.to_string().contains("the failure is not reproducible");
     assert_eq!(record, !failure.repeats, "{failure}");
 }
 
 #[test]
-fn a_seed_is_replayed_line_for_line_with_what_the_machine_said() {
+fn a_replay_traces_every_command() {
     let jars = jars(Bug::None);
     let [one, two] = [(); 2].map(|()| jars.replay(5, TraceMode::Keep));
     assert!(matches!((&one.0, &two.0), (RunOutcome::Passed(_), RunOutcome::Passed(_))));

@@ -11,7 +11,7 @@ pub enum Action {
     Deliver(u16),
     /// The oldest write of a node becomes durable.
     Persist(usize),
-    /// A node stands for election.
+    /// A node campaigns.
     Campaign(usize),
     /// A client proposes to a leader.
     Propose(usize),
@@ -29,7 +29,7 @@ pub enum Action {
     Compact(usize),
     /// A node receives a snapshot that any node took earlier.
     Install(usize, u16),
-    /// A leader is asked to hand over to another node.
+    /// A leader is asked to transfer leadership to another node.
     Transfer(usize, usize),
     /// A leader is asked to change the members.
     Change(usize, ChangeRequest),

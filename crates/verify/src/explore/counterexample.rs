@@ -1,7 +1,7 @@
-//! Formats the path to a broken rule as text, step by step.
+//! Formats the path to a violation as text, step by step.
 
-use quorate_raft::message::{Envelope, Message};
-use quorate_raft::types::EntryId;
+use quorate_raft::message::Envelope;
+use quorate_sim::world::message_format;
 
 use crate::explore::action::Action;
 use crate::explore::model::Model;
@@ -30,55 +30,28 @@ fn describe(model: &Model, action: Action) -> (String, usize) {
     match action {
         Action::Deliver(message) => {
             let envelope = model.tables().message(message);
-            (format!("arrives: {}", message_line(envelope)), place(envelope))
+            (format!("arrives: {}", message_format::describe(envelope)), place(envelope))
         }
         Action::Persist(node) => (format!("n{}: its oldest write is durable", node + 1), node),
-        Action::Campaign(node) => (format!("n{} stands for election", node + 1), node),
+        Action::Campaign(node) => (format!("n{} campaigns", node + 1), node),
         Action::Propose(node) => (format!("n{}: a client proposes", node + 1), node),
         Action::Heartbeat(node) => (format!("n{} begins a heartbeat round", node + 1), node),
-        Action::QuorumTimeout(node) => (format!("n{} finds itself without a quorum", node + 1), node),
-        Action::Crash(node) => (format!("n{} crashes and starts again", node + 1), node),
+        Action::QuorumTimeout(node) => (format!("n{} times out without a quorum", node + 1), node),
+        Action::Crash(node) => (format!("n{} crashes and restarts", node + 1), node),
         Action::CrashInInstall(node) => {
-            (format!("n{} crashes in the middle of its install and starts again", node + 1), node)
+            (format!("n{} crashes during a snapshot install and restarts", node + 1), node)
         }
         Action::Snapshot(node) => (format!("n{} takes a snapshot", node + 1), node),
-        Action::Compact(node) => (format!("n{} cuts its log behind its snapshot", node + 1), node),
+        Action::Compact(node) => (format!("n{} compacts its log", node + 1), node),
         Action::Install(node, snapshot) => {
             let meta = &model.tables().snapshot(snapshot).meta;
             (format!("n{} gets a snapshot up to {}, of term {}", node + 1, meta.last, meta.term.0), node)
         }
-        Action::Transfer(node, to) => (format!("n{} is asked to hand over to n{}", node + 1, to + 1), node),
+        Action::Transfer(node, to) => (format!("n{} is asked to transfer leadership to n{}", node + 1, to + 1), node),
         Action::Change(node, request) => (format!("n{} is asked for {request}", node + 1), node),
     }
 }
 
 fn place(envelope: &Envelope) -> usize {
     usize::try_from(envelope.to.get() - 1).expect("ids are small here")
-}
-
-fn message_line(envelope: &Envelope) -> String {
-    let Envelope { from, to, term, message } = envelope;
-    let what = match message {
-        Message::AppendRequest { prev, entries, commit } => {
-            let ids: Vec<String> = entries.iter().map(|entry| EntryId::to_string(&entry.id)).collect();
-            format!("append [{}] after {prev}, commit {commit}", ids.join(" "))
-        }
-        Message::VoteRequest { last, .. } => format!("vote for me, last {last}"),
-        Message::VoteResponse { granted: true, .. } => "vote granted".into(),
-        Message::VoteResponse { granted: false, .. } => "vote refused".into(),
-        Message::AppendResponse { matched } => format!("holds all up to {matched}"),
-        Message::AppendRejected { prev, hint } => format!("lacks {prev}, perhaps from {hint}"),
-        Message::Heartbeat { commit, round, requests_lease: _, last_acked: _, mac: _, rollback: _ } => {
-            format!("heartbeat {round}, commit {commit}")
-        }
-        Message::HeartbeatResponse { round, .. } => format!("heartbeat {round} answered"),
-        Message::SnapshotOffer { last } => format!("has a snapshot up to {last}"),
-        Message::TimeoutNow { .. } => "lead in my place".into(),
-        Message::RepairRequest { wanted, .. } => format!("has lost {} entries", wanted.len()),
-        Message::VoteCatchUp { entries, .. } => format!("refuses, and gives {} entries", entries.len()),
-        Message::RepairResponse { entries, .. } => format!("gives {} lost entries back", entries.len()),
-        Message::PreVoteRequest { last, .. } => format!("would you vote for me, last {last}"),
-        Message::PreVoteResponse { granted } => format!("pre-vote granted: {granted}"),
-    };
-    format!("{from} -> {to} t{} {what}", term.0)
 }

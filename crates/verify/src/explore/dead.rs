@@ -54,7 +54,7 @@ enum Kind {
     VoteResponse,
     Response,
     TimeoutNow,
-    /// Pre-vote, repair and donation messages. The model checker assumes that these messages can always have an effect.
+    /// Pre-vote, repair and catch-up messages. The model checker assumes that these messages can always have an effect.
     Other,
 }
 

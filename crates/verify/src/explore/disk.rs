@@ -51,7 +51,7 @@ impl Disk {
             self.entries.retain(|entry| entry.id.index < first.id.index);
             assert!(
                 self.last().index.next() == first.id.index,
-                "what is written follows what is on the disk without a gap"
+                "a write leaves no gap in the log"
             );
             self.entries.extend(entries);
         }
@@ -73,7 +73,7 @@ impl Disk {
 
     /// Removes the entries that the snapshot covers from the log.
     pub(super) fn compact(&mut self) {
-        let snapshot = self.snapshot.as_ref().expect("the log is cut behind a snapshot only");
+        let snapshot = self.snapshot.as_ref().expect("compaction needs a snapshot");
         let last = snapshot.last();
         self.entries.retain(|entry| entry.id.index > last.index);
         self.compacted.clone_from(&snapshot.covered);

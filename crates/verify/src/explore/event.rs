@@ -11,9 +11,9 @@ use crate::explore::topology::ChangeRequest;
 pub enum Event {
     /// A message arrives.
     Deliver(Envelope),
-    /// The oldest write under way becomes durable.
+    /// The oldest write in progress becomes durable.
     Persist,
-    /// The node stands for election.
+    /// The node campaigns.
     Campaign,
     /// A client proposes the command with this number.
     Propose(u8),
@@ -31,7 +31,7 @@ pub enum Event {
     Compact,
     /// The node receives a complete, durable snapshot that some node took. The transfer itself is not modelled.
     Install(Snapshot),
-    /// A leader is asked to hand over to this node.
+    /// A leader is asked to transfer leadership to this node.
     Transfer(NodeId),
     /// A leader is asked to change the members.
     Change(ChangeRequest),

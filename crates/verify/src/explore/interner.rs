@@ -24,12 +24,12 @@ impl<T> Interner<T> {
             return *number;
         }
         let number =
-            u32::try_from(self.items.len()).expect("four thousand million parts do not fit in memory");
+            u32::try_from(self.items.len()).expect("fewer than 2^32 values are interned");
         self.numbers.insert(key.into(), number);
         self.items.push(make());
         self.fingerprints.push(fingerprint(key));
         self.key_bytes += key.len();
-        assert!(self.numbers.len() == self.items.len(), "each number has one thing");
+        assert!(self.numbers.len() == self.items.len(), "ids and values correspond");
         number
     }
 

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use quorate_raft::entry::{Entry, Membership, Payload};
 use quorate_raft::types::{Index, Term};
 
-/// The newest membership of a log with its index: it is in force, committed or not.
+/// The newest membership of a log with its index: it is in effect, committed or not.
 pub(super) fn newest(log: &[Entry]) -> Option<(Index, &Arc<Membership>)> {
     log.iter().rev().find_map(|entry| match &entry.payload {
         Payload::Membership(membership) => Some((entry.id.index, membership)),
@@ -22,14 +22,14 @@ pub(super) fn check_made(log: &[Entry], len: usize, commit: Index, term: Term) {
     for (place, entry) in log.iter().enumerate().skip(len) {
         let Payload::Membership(membership) = &entry.payload else { continue };
         let (known, before) = newest(&log[..place]).expect("a leader is a member");
-        assert!(known <= commit, "one change of members at a time");
+        assert!(known <= commit, "one membership change at a time");
         let newest_committed = log[..place].iter().rfind(|entry| entry.id.index <= commit);
         assert!(
             newest_committed.is_some_and(|newest| newest.id.term == term),
-            "no change of members before an entry of the own term is committed"
+            "no membership change before the leader commits in its term"
         );
         let reused =
             membership.members().difference(&before.members()).any(|node| node.get() <= before.highest_id());
-        assert!(!reused, "an id is given once");
+        assert!(!reused, "a node id is never reused");
     }
 }

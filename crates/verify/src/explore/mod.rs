@@ -13,7 +13,7 @@
 //! - *Randomness* only varies the timeouts, so it is disabled.
 //! - *Write numbers* do not distinguish states; only their order matters.
 //! - *An empty write* only delays messages until the previous write is durable, so it is merged into that write.
-//! - *Message loss* needs no action: a lost message stays in flight for ever. Events that change nothing and send nothing are skipped.
+//! - *Message loss* needs no action: a lost message stays in flight forever. Events that change nothing and send nothing are skipped.
 //! - *Duplication*, if enabled, keeps delivered messages in flight. So a state does not record how often a message arrived.
 //! - *Messages that can have no effect any more* are dropped (`dead.rs`). Tests check this against a search that keeps them.
 //! - *A snapshot* is the list of all entries that its node has committed and persisted. Any node may receive it at any time, even if no leader has sent it.

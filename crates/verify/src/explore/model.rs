@@ -20,7 +20,7 @@ pub struct Bounds {
     pub topology: Topology,
     /// The cluster state from which the model checker starts.
     pub start: Start,
-    /// The highest term in which a node may stand for election.
+    /// The highest term in which a node may campaign.
     pub terms: u8,
     /// How many proposals, crashes and other actions are allowed.
     pub budgets: Budgets,
@@ -173,7 +173,7 @@ impl Model {
 
     /// Checks and records the snapshot that `node` has just taken. From now on any node may receive it.
     fn note_snapshot(&mut self, state: &mut State, node: usize) -> Result<(), Violation> {
-        let taken = self.tables.local(state.nodes[node]).snapshot().expect("it was taken just now").clone();
+        let taken = self.tables.local(state.nodes[node]).snapshot().expect("the snapshot was just taken").clone();
         let covered = self.tables.list_number(&taken.covered);
         rules::check_snapshot(&self.tables, state, node, covered)?;
         let number = self.tables.snapshot_number(&taken);

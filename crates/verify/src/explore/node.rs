@@ -1,4 +1,4 @@
-//! One node as the explorer sees it: the real core, its disk, and the writes under way with the messages that wait for them.
+//! One node as the explorer sees it: the real core, its disk, and the writes in progress with the messages that wait for them.
 //!
 //! The explorer simulates the disk, as the tests of the core do: it decides when a write is durable.
 
@@ -66,12 +66,7 @@ impl ModelNode {
             local.handle(event, &mut output);
             (local, output)
         };
-        catch_unwind(AssertUnwindSafe(handle)).map_err(|panic| match panic.downcast::<String>() {
-            Ok(text) => *text,
-            Err(panic) => panic
-                .downcast::<&str>()
-                .map_or_else(|_| "a panic without words".into(), |text| text.to_string()),
-        })
+        catch_unwind(AssertUnwindSafe(handle)).map_err(|panic| quorate_sim::world::format::panic(panic.as_ref()))
     }
 
     fn handle(&mut self, event: &Event, output: &mut Output) {
@@ -150,7 +145,7 @@ impl ModelNode {
         invariants::check_step(&before, &self.raft);
         if self.raft.base() != before.base() {
             let snapshot = received.or(self.disk.snapshot.as_ref());
-            self.compacted.clone_from(&snapshot.expect("a log is cut behind a snapshot").covered);
+            self.compacted.clone_from(&snapshot.expect("compaction needs a snapshot").covered);
         }
         let leads = self.raft.role() == Role::Leader;
         let (commit, term) = (self.raft.commit_index(), self.raft.term());
@@ -179,7 +174,7 @@ impl ModelNode {
         let Write { number, after_disk_full: _, hard_state, install, repaired: _, entries, barrier } = write;
         let install = install.map(|meta| {
             let received = received.expect("an install follows its snapshot at once");
-            assert!(received.meta == meta, "what came is installed");
+            assert!(received.meta == meta, "the received snapshot is installed");
             received.clone()
         });
         let messages = barrier.release(Durable::attest(number));
@@ -277,7 +272,7 @@ impl ModelNode {
         let vote = self.raft.status().vote.map_or_else(|| "nobody".into(), |vote| vote.to_string());
         let disk_base = self.disk.compacted.last().map_or(EntryId::ZERO, |entry| entry.id);
         format!(
-            "{}, voted for {vote}, log {}; on disk t{} {}; {} writes under way",
+            "{}, voted for {vote}, log {}; on disk t{} {}; {} pending writes",
             self.raft.status(),
             ids(&self.log(), self.base()),
             self.disk.hard_state.term.0,

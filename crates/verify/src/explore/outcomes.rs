@@ -43,7 +43,7 @@ impl Outcomes {
         let (local, output) = tables
             .local(from)
             .after(&event(tables, code))
-            .map_err(|panic| Violation::safety("a node's own invariants", panic))?;
+            .map_err(|panic| Violation::safety("node invariants", panic))?;
         let outcome = Outcome {
             to: tables.local_number(&local),
             sent: output.sent.iter().map(|envelope| tables.message_number(envelope)).collect(),

@@ -1,4 +1,4 @@
-//! The safety rules for the whole cluster, checked in every state (thesis figure 3.2). `local.rs` checks the invariants of a single node.
+//! The safety rules for the whole cluster, checked in every state (thesis figure 3.2). `node.rs` checks the invariants of a single node.
 
 use quorate_raft::types::NodeId;
 
@@ -36,7 +36,7 @@ pub(super) fn check(tables: &Tables, state: &mut State, step: NodeStep) -> Resul
     check_durable(tables, state, step)
 }
 
-/// Checks that a snapshot covers a prefix of the committed entries. So snapshots at equal indices hold equal states.
+/// Checks that a snapshot covers a prefix of the committed entries. So snapshots at equal indexes hold equal states.
 pub(super) fn check_snapshot(
     tables: &Tables,
     state: &State,
@@ -48,7 +48,7 @@ pub(super) fn check_snapshot(
         return Ok(());
     }
     let what = format!("n{} covers {}, {} is committed", node + 1, ids(tables, own), ids(tables, all));
-    Err(Violation::safety("a snapshot covers only what is committed", what))
+    Err(Violation::safety("a snapshot covers committed entries only", what))
 }
 
 /// Checks a newly elected leader. No other node may have led the same term (election safety). The leader's log must contain all entries that were
@@ -60,7 +60,7 @@ fn check_elected(tables: &Tables, state: &mut State, step: NodeStep) -> Result<(
     let leader = &mut state.leaders[usize::from(summary.term) - 1];
     if *leader != 0 && *leader != id {
         let what = format!("n{leader} and n{id} lead term {}", summary.term);
-        return Err(Violation::safety("one leader in a term", what));
+        return Err(Violation::safety("one leader per term", what));
     }
     *leader = id;
     if step.members_change {
@@ -72,7 +72,7 @@ fn check_elected(tables: &Tables, state: &mut State, step: NodeStep) -> Result<(
     let newest = committed.last().map_or(0, |entry| tables.entry(*entry).id.term.0);
     if newest <= u64::from(summary.term) && !tables.list(summary.log).starts_with(committed) {
         let what = format!("n{id} leads term {} without {}", summary.term, ids(tables, committed));
-        return Err(Violation::safety("a leader holds all that was committed before", what));
+        return Err(Violation::safety("leader completeness", what));
     }
     Ok(())
 }
@@ -91,7 +91,7 @@ fn check_voters(tables: &Tables, state: &State, node: usize) -> Result<(), Viola
         return Ok(());
     }
     let what = format!("n{own} leads term {} without the votes of a quorum of {members:?}", summary.term);
-    Err(Violation::safety("a leader is elected by a quorum of the members in force", what))
+    Err(Violation::safety("a leader is elected by a quorum of the current membership", what))
 }
 
 /// Checks log matching, on disk and in memory: if two logs contain the same entry id, they must be identical up to that entry.
@@ -105,7 +105,7 @@ fn check_logs(tables: &Tables, state: &State, changed: usize) -> Result<(), Viol
             }
             let (a, b) = (ids(tables, tables.list(a)), ids(tables, tables.list(b)));
             let what = format!("n{} holds {a}, n{} holds {b}", changed + 1, place + 1);
-            return Err(Violation::safety("logs with one entry in common are equal up to it", what));
+            return Err(Violation::safety("log matching", what));
         }
     }
     Ok(())
@@ -128,7 +128,7 @@ fn check_kept(tables: &Tables, state: &State, step: NodeStep) -> Result<(), Viol
         return Ok(());
     }
     let what = format!("n{} held {} of {}", step.node + 1, held(before), ids(tables, committed));
-    Err(Violation::safety("what is committed is never lost from a disk", what))
+    Err(Violation::safety("a committed entry is never removed from a disk", what))
 }
 
 /// Records a node's committed entries, and checks that no node has committed a different entry at the same index (state machine safety).
@@ -158,7 +158,7 @@ fn check_durable(tables: &Tables, state: &State, step: NodeStep) -> Result<(), V
             return Ok(());
         }
         let what = format!("{} is committed and on {copies} disks", ids(tables, committed));
-        return Err(Violation::safety("what is committed is durable on a quorum", what));
+        return Err(Violation::safety("committed entries are durable on a quorum", what));
     }
     let Some(decided) = step.decided else { return Ok(()) };
     let own = tables.list(tables.summary(state.nodes[step.node]).committed);
@@ -167,7 +167,7 @@ fn check_durable(tables: &Tables, state: &State, step: NodeStep) -> Result<(), V
         return Ok(());
     }
     let what = format!("n{} committed {} without a quorum of {members:?}", step.node + 1, ids(tables, own));
-    Err(Violation::safety("what is committed is durable on a quorum of the members in force", what))
+    Err(Violation::safety("committed entries are durable on a quorum of the current membership", what))
 }
 
 fn place(node: NodeId) -> usize {

@@ -22,7 +22,7 @@ pub struct Limits {
 /// How a search ended.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum SearchOutcome {
-    /// Every state was seen and all rules held in each.
+    /// Every state was seen and all checks passed in each.
     Complete,
     /// The search stopped early at a resource limit. The string names the limit, such as "memory". No visited state broke a safety rule.
     Limit(&'static str),
@@ -54,7 +54,7 @@ pub struct Search {
     model: Model,
     limits: Limits,
     seen: Fingerprints,
-    /// How each state was reached. Recorded only in the second search, which finds the path to a broken rule.
+    /// How each state was reached. Recorded only in the second search, which finds the path to a violation.
     origins: Option<Origins>,
     /// The newly found states, which form the next level of the search.
     found: Frontier,
@@ -136,7 +136,7 @@ impl Search {
         (self.actions, self.depth, self.widest, self.expanded) = (0, 0, 0, 0);
         let outcome = self.levels(&mut |_, _| {});
         let same = matches!(&outcome, SearchOutcome::Broken(again, _) if again == violation);
-        assert!(same, "a search is the same each time");
+        assert!(same, "the search is deterministic");
         outcome
     }
 
@@ -264,7 +264,7 @@ impl Search {
             self.model.actions(&state, &mut actions);
             let action = actions[usize::from(*origin)];
             let followed = self.model.follow(&state, action, &mut next);
-            assert!(followed == Ok(true), "what was followed once can be followed again");
+            assert!(followed == Ok(true), "the path can be replayed");
             path.push(action);
             std::mem::swap(&mut state, &mut next);
         }

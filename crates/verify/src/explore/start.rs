@@ -97,15 +97,15 @@ fn reach(model: &mut Model, state: &mut State, start: Start) {
             apply(model, state, Action::Heartbeat(0));
             settle(model, state);
             let leads = model.tables().summary(state.nodes[0]).role == Role::Leader;
-            assert!(leads, "n1 leads term 1 at the end of the story");
+            assert!(leads, "n1 leads term 1 at the end of the scenario");
         }
         Start::Figure8 => {
             assert!(
                 state.nodes.len() == 5 && state.leaders.len() >= 3,
-                "five nodes and three terms are told of"
+                "the scenario needs five nodes and three terms"
             );
             FIGURE_8.iter().for_each(|step| run_step(model, state, *step));
-            assert!(state.leaders[2] == 1, "n1 leads term 3 at the end of the story");
+            assert!(state.leaders[2] == 1, "n1 leads term 3 at the end of the scenario");
         }
     }
     state.messages.clear();
@@ -124,11 +124,11 @@ fn run_step(model: &mut Model, state: &mut State, step: Step) {
             model.tables().in_flight(state, from - 1, to - 1).into_iter().map(Action::Deliver).collect()
         }
     };
-    assert!(!actions.is_empty(), "every scene of the story does something");
+    assert!(!actions.is_empty(), "every step of the scenario has an effect");
     actions.into_iter().for_each(|action| apply(model, state, action));
 }
 
-/// All writes become durable and all messages arrive, until nothing is under way.
+/// All writes become durable and all messages arrive, until nothing is in progress.
 fn settle(model: &mut Model, state: &mut State) {
     loop {
         let writes = |local: &u32| model.tables().local(*local).pending_writes() > 0;
@@ -152,7 +152,7 @@ fn apply(model: &mut Model, state: &mut State, action: Action) {
     model.sum(state);
     let mut next = State::default();
     let followed = model.follow(state, action, &mut next);
-    if followed.expect("all rules hold on the way") {
+    if followed.expect("the scenario violates no check") {
         *state = next;
     }
 }

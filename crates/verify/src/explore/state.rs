@@ -1,4 +1,4 @@
-//! A state of the cluster as a handful of numbers.
+//! The compact representation of a cluster state.
 
 /// How often each kind of action may still happen. The budgets keep the number of states finite.
 #[derive(Copy, Clone, PartialEq, Eq, Debug, Default)]
@@ -128,7 +128,7 @@ impl State {
 
     /// Removes one copy of `message` from the messages that are in the network.
     pub fn remove(&mut self, message: u16) {
-        let place = self.messages.binary_search(&message).expect("only what is in flight arrives");
+        let place = self.messages.binary_search(&message).expect("the message is in flight");
         self.messages.remove(place);
     }
 }

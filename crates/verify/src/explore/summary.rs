@@ -30,7 +30,7 @@ pub struct NodeSummary {
 pub(super) struct Enabled {
     /// Whether the node has a pending disk write that can become durable in the next step.
     pub(super) persist: bool,
-    /// One of the writes under way installs a snapshot, so a crash may happen in the middle of the install.
+    /// One of the writes in progress installs a snapshot, so a crash may happen in the middle of the install.
     pub(super) name_install: bool,
     /// Whether the node may take a snapshot: it has committed, persisted entries that its newest snapshot does not cover.
     pub(super) snapshot: bool,

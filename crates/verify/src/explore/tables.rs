@@ -60,7 +60,7 @@ impl Tables {
             };
             self.summary.push(summary);
         }
-        assert!(self.summary.len() == self.locals.len(), "the facts of each node state are known");
+        assert!(self.summary.len() == self.locals.len(), "every node state has a summary");
         number
     }
 
@@ -155,7 +155,7 @@ impl Tables {
 
 /// Converts the id of an interned value to 16 bits. The id always fits, because the model checker stops before the 16-bit ids run out (see [`Tables::is_full`]).
 fn narrow(number: u32) -> u16 {
-    u16::try_from(number).expect("the search ends before the numbers do")
+    u16::try_from(number).expect("the search stops before the ids run out")
 }
 
 /// The estimated heap memory of one node state: its entries in memory, disk, writes and peers.

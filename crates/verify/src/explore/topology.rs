@@ -13,11 +13,11 @@ pub struct Topology {
     pub spares: u8,
     /// The kinds of membership change that operators may request.
     pub changes: Changes,
-    /// Whether sent messages stay in flight for ever, so that each may arrive any number of times, or never. One copy of each is then enough.
+    /// Whether sent messages stay in flight forever, so that each may arrive any number of times, or never. One copy of each is then enough.
     pub duplicates: bool,
     /// Whether a message carries one entry at most.
     pub one_entry: bool,
-    /// Whether donation is enabled: a voter sends a candidate the entries that the candidate lacks, instead of refusing the vote.
+    /// Whether vote catch-up is enabled: a voter sends a candidate the entries that the candidate lacks, instead of refusing the vote.
     pub vote_catch_up: bool,
 }
 
@@ -159,9 +159,9 @@ impl std::fmt::Display for ChangeRequest {
         match self {
             ChangeRequest::Learner => write!(f, "a new learner"),
             ChangeRequest::Voter => write!(f, "a new voter"),
-            ChangeRequest::Replace(node) => write!(f, "a new voter in the place of {node}"),
-            ChangeRequest::Promote(node) => write!(f, "that {node} become a voter"),
-            ChangeRequest::Remove(node) => write!(f, "that {node} go"),
+            ChangeRequest::Replace(node) => write!(f, "the replacement of {node}"),
+            ChangeRequest::Promote(node) => write!(f, "the promotion of {node}"),
+            ChangeRequest::Remove(node) => write!(f, "the removal of {node}"),
         }
     }
 }

@@ -3,9 +3,9 @@
 use quorate_verify::damage::{self, PATTERNS};
 
 /// Three nodes with four entries have 4,096 damage patterns. The cluster must recover if each entry has an intact copy; otherwise no
-/// node may lead. This test runs every fifth pattern; `quorate-sim damage` runs all.
+/// node may lead. This test runs every fifth pattern; `quorate-verify damage` runs all.
 #[test]
-fn what_has_a_copy_left_comes_back_and_nothing_else_is_guessed() {
+fn the_cluster_recovers_exactly_when_every_entry_has_an_intact_copy() {
     let patterns = || (0..PATTERNS).step_by(5);
     let rows = damage::run(patterns()).expect("no rule is broken");
     let has_copies = |pattern: &u16| pattern & pattern >> 4 & pattern >> 8 & 0xf == 0;

@@ -28,7 +28,7 @@ fn explore(bounds: Bounds) -> SearchResult {
 
 /// The state counts are exact. If a change of the core alters them, the protocol's behaviour has changed: explain why.
 #[test]
-fn every_state_of_a_small_cluster_keeps_all_rules() {
+fn small_clusters_are_safe() {
     let single = bounds(1, 3, 2, 2);
     let single = Bounds { budgets: Budgets { heartbeats: 1, ..single.budgets }, ..single };
     for (bounds, states, depth) in [
@@ -76,7 +76,7 @@ const LEARNER: Changes = Changes { learner: true, promote: true, ..Changes::NONE
 /// Explores all states of small clusters with snapshots, leadership transfers or membership changes (thesis 5, 3.10, 4). Each search must visit
 /// exactly the expected number of states.
 #[test]
-fn every_state_with_snapshots_transfers_or_changes_keeps_all_rules() {
+fn snapshots_transfers_and_membership_changes_are_safe() {
     let once = |budgets| Budgets { campaigns: Some(1), ..budgets };
     // These search limits allow the following sequence: the membership changes, a node takes a snapshot, and the node crashes before it compacts its log.
     let taken = Budgets { crashes: 1, snapshots: 1, installs: 1, ..ONE_CHANGE };
@@ -109,7 +109,7 @@ fn at_figure_8() -> Bounds {
 }
 
 #[test]
-fn an_entry_of_an_older_term_on_a_majority_may_be_replaced_and_is_not_committed() {
+fn figure_8_is_safe() {
     let found = explore(at_figure_8());
     assert_eq!((found.outcome, found.states, found.depth), (SearchOutcome::Complete, 70_170, 40));
 }
@@ -159,7 +159,7 @@ fn check_dead_messages_do_nothing(search: &mut Search, state: &State) {
 }
 
 #[test]
-fn what_is_not_told_apart_hides_no_state() {
+fn pruning_hides_no_state() {
     check_nothing_is_missed(bounds(3, 1, 0, 1));
     check_nothing_is_missed(bounds(2, 2, 1, 1));
     check_nothing_is_missed(with_duplicates(bounds(2, 2, 1, 1)));
@@ -169,7 +169,7 @@ fn what_is_not_told_apart_hides_no_state() {
 }
 
 #[test]
-fn what_is_not_told_apart_hides_no_state_of_changing_members() {
+fn pruning_hides_no_state_during_membership_changes() {
     let once = |budgets| Budgets { campaigns: Some(1), ..budgets };
     check_nothing_is_missed(elected(2, 2, Budgets { crashes: 1, ..once(ONE_SNAPSHOT) }));
     check_nothing_is_missed(elected(3, 2, once(ONE_TRANSFER)));
@@ -186,7 +186,7 @@ fn what_is_not_told_apart_hides_no_state_of_changing_members() {
 }
 
 #[test]
-fn a_search_ends_at_its_limits_and_says_so() {
+fn a_search_reports_its_limit() {
     let found = Search::new(bounds(3, 2, 1, 1), Limits { max_states: 1_000, ..LIMITS }).run();
     assert_eq!(found.outcome, SearchOutcome::Limit("states"));
     assert!((1_000..1_100).contains(&found.states), "{}", found.states);
@@ -196,7 +196,7 @@ fn a_search_ends_at_its_limits_and_says_so() {
 }
 
 #[test]
-fn a_table_of_fingerprints_knows_what_it_has_seen_and_keeps_its_bound() {
+fn the_fingerprint_set_is_exact_and_bounded() {
     const MAX_LEN: u64 = 20_000;
     let mut table = Fingerprints::new(MAX_LEN, 1 << 20);
     let numbers = |from: u64| (from..).map(|number| fingerprint(&number.to_le_bytes()));

@@ -34,7 +34,7 @@ fn check(max_runs: u64, fails: impl Fn(&RunConfig) -> bool) -> Shrunk {
 }
 
 #[test]
-fn only_what_matters_is_left() {
+fn only_the_necessary_parts_remain() {
     let needs_two =
         |config: &RunConfig| config.only.as_ref().is_none_or(|only| only.contains(&3) && only.contains(&40));
     let needs_loss = |config: &RunConfig| config.knobs.as_ref().is_none_or(|knobs| knobs.contains("loss"));
@@ -56,7 +56,7 @@ fn only_what_matters_is_left() {
 }
 
 #[test]
-fn what_fails_whatever_is_left_out_needs_nothing() {
+fn an_unconditional_failure_shrinks_to_the_minimum() {
     let found = check(1000, |_| true);
     assert_eq!(
         found.config.to_string(),
@@ -66,14 +66,14 @@ fn what_fails_whatever_is_left_out_needs_nothing() {
 }
 
 #[test]
-fn what_cannot_be_left_out_stays_and_the_bound_on_runs_holds() {
+fn a_minimal_run_stays_and_the_run_limit_holds() {
     assert_eq!(check(1000, |_| false).config, RunConfig::new(1));
     let found = check(7, |config| config.nodes.is_none());
     assert_eq!(found.runs, 7);
 }
 
 #[test]
-fn a_run_with_all_its_faults_and_knobs_named_is_the_run_itself() {
+fn naming_all_faults_and_knobs_does_not_change_the_run() {
     let config = RunConfig::new(5);
     let mut whole = config.world(TraceMode::Off);
     let report = whole.run().expect("seed 5 holds");
@@ -91,10 +91,10 @@ fn a_run_with_all_its_faults_and_knobs_named_is_the_run_itself() {
 }
 
 #[test]
-fn a_plain_run_has_ordinary_limits_and_no_lasting_fault() {
+fn unlisted_knobs_are_reset() {
     let plain = RunConfig { knobs: Some(BTreeSet::new()), ..RunConfig::new(5) };
     assert_eq!(plain.changed_knobs(), Vec::<&str>::new());
-    assert!(!RunConfig::new(5).changed_knobs().is_empty(), "a seed turns knobs");
+    assert!(!RunConfig::new(5).changed_knobs().is_empty(), "a seed changes knobs");
     let one = RunConfig {
         knobs: Some(BTreeSet::from([RunConfig::new(5).changed_knobs()[0]])),
         ..RunConfig::new(5)
@@ -103,13 +103,13 @@ fn a_plain_run_has_ordinary_limits_and_no_lasting_fault() {
 }
 
 #[test]
-fn a_drill_is_made_as_small_as_its_one_fault() {
+fn a_self_test_shrinks_to_one_fault() {
     let self_test = "--seed 1 --self-test safety".parse::<RunConfig>().unwrap();
     let fails = |config: &RunConfig| {
         let mut world = config.world(TraceMode::Off);
         (run_to_end(&mut world).exit_code() == 11).then(|| RunSize::of(config, &world))
     };
-    let before = fails(&self_test).expect("a drill fails");
+    let before = fails(&self_test).expect("a self-test fails");
     let found = shrink(self_test, before, 200, fails);
     assert_eq!(found.config.only, Some(BTreeSet::from([SELF_TEST_FAULT])));
     assert_eq!((found.config.nodes, found.config.clients), (Some(1), Some(1)));

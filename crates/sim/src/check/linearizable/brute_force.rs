@@ -4,13 +4,13 @@
 use crate::check::linearizable::history::{History, Operation, Output};
 use crate::check::linearizable::reference::{Objects, is_consistent};
 
-/// Whether some order of all operations explains every answer.
+/// Whether some order of all operations explains every response.
 pub fn is_linearizable(history: &History) -> bool {
     let operations: Vec<&Operation> = history.operations().iter().collect();
     some_order(&Objects::default(), &operations)
 }
 
-/// Whether some order of the `waiting` operations explains their answers, starting from `objects`. Unanswered operations may be left out.
+/// Whether some order of the `waiting` operations explains their responses, starting from `objects`. Unfinished operations may be left out.
 fn some_order(objects: &Objects, waiting: &[&Operation]) -> bool {
     if waiting.iter().all(|operation| operation.completion.is_none()) {
         return true;

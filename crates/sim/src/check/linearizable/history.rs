@@ -1,20 +1,20 @@
-//! The calls of clients and their answers, in the order in which they happened. A process has one operation open at a time. An
-//! operation with an unknown outcome stays open for ever: it may take effect at any later time, or never. A definite refusal is an
+//! The calls of clients and their responses, in the order in which they happened. A process has one operation open at a time. An
+//! operation with an unknown outcome stays open forever: it may take effect at any later time, or never. A definite refusal is an
 //! answer like any other: such an operation must have changed nothing.
 
 use std::collections::BTreeMap;
 
-/// The input of a linearizability check: all operations that clients called during a run, with their answers.
+/// The input of a linearizability check: all operations that clients called during a run, with their responses.
 #[derive(Clone, Debug, Default)]
 pub struct History {
     operations: Vec<Operation>,
-    /// Maps each client that waits for an answer to the position of its operation in `operations`.
+    /// Maps each client that waits for a response to the position of its operation in `operations`.
     open: BTreeMap<u64, usize>,
-    /// The number of calls and answers so far, used as a logical clock. Invariant: no time in `operations` is higher.
+    /// The number of calls and responses so far, used as a logical clock. Invariant: no time in `operations` is higher.
     events_len: u64,
 }
 
-/// One call by a client in a linearizability test, such as a read of a register, with its answer.
+/// One call by a client in a linearizability test, such as a read of a register, with its response.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Operation {
     /// The logical process (a client) that called this operation.
@@ -23,16 +23,16 @@ pub struct Operation {
     pub object: Object,
     /// The kind of the operation, with its arguments.
     pub call: Call,
-    /// The logical time of the call: its position among all calls and answers.
+    /// The logical time of the call: its position among all calls and responses.
     pub called_at: u64,
-    /// The answer and its time; `None` if the outcome is unknown.
+    /// The response and its time; `None` if the outcome is unknown.
     pub completion: Option<Completion>,
 }
 
-/// The answer to a client's operation, and the logical time at which the client received it.
+/// The response to a client's operation, and the logical time at which the client received it.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Completion {
-    /// The logical time of the answer: its position among all calls and answers.
+    /// The logical time of the response: its position among all calls and responses.
     pub at: u64,
     /// The answer that the client received.
     pub output: Output,
@@ -150,7 +150,7 @@ impl History {
     /// If the process has no open operation.
     pub fn complete(&mut self, process: u64, output: Output) {
         let at = self.tick();
-        let place = self.open.remove(&process).expect("a process is answered while it has an operation open");
+        let place = self.open.remove(&process).expect("the process has an open operation");
         self.operations[place].completion = Some(Completion { at, output });
     }
 
@@ -168,12 +168,12 @@ impl History {
         &self.operations
     }
 
-    /// Replaces a recorded answer, to test whether a checker notices.
+    /// Replaces a recorded response, to test whether a checker notices.
     ///
     /// # Panics
-    /// If the operation at position `place` has no answer.
+    /// If the operation at position `place` has no response.
     pub fn forge(&mut self, place: usize, output: Output) {
-        let completion = self.operations[place].completion.as_mut().expect("an answer is there to be forged");
+        let completion = self.operations[place].completion.as_mut().expect("the operation has completed");
         completion.output = output;
     }
 

@@ -1,9 +1,9 @@
 //! Checks linearizability (Herlihy and Wing 1990). To clients, the cluster must behave like a single copy of the state. Each operation must appear to
-//! take effect at one moment between its call and its answer.
+//! take effect at one moment between its call and its response.
 //!
 //! There are two checkers:
-//! - [`witness`] orders the operations by the log indexes in their answers. It needs no search, but it trusts these indexes.
-//! - [`search`] uses only the calls, the answers and their times. For each object, it searches for an order of operations that explains all answers.
+//! - [`witness`] orders the operations by the log indexes in their responses. It needs no search, but it trusts these indexes.
+//! - [`search`] uses only the calls, the responses and their times. For each object, it searches for an order of operations that explains all responses.
 //!   It is slower, but it can also check histories of real processes.
 //!
 //! Reading order: [`history`] (the records), [`model`] (the possible answers of an object), [`search`] (the checker). Three modules test the checker:

@@ -1,5 +1,5 @@
-//! Generates random histories. They are linearizable (honest) by construction: a single copy of the objects executes each call between
-//! its start and its answer. Forging one answer makes most of them non-linearizable.
+//! Generates random histories. They are linearizable (valid) by construction: a single copy of the objects executes each call between
+//! its start and its response. Forging one response makes most of them non-linearizable.
 
 use std::collections::BTreeMap;
 
@@ -19,15 +19,15 @@ pub struct HistoryShape {
     /// The probability, in units of 1/1,000, that the outcome of a generated operation is unknown. Half of these operations still take effect,
     /// possibly much later.
     pub unknown_per_mille: u64,
-    /// The probability, in units of 1/1,000, that a client operation in the random history gets the answer `Refused` and has no effect.
+    /// The probability, in units of 1/1,000, that a client operation in the random history gets the response `Refused` and has no effect.
     pub refused_per_mille: u64,
 }
 
-/// A call whose client has not received the answer yet.
+/// A call whose client has not received the response yet.
 struct OpenCall {
     object: Object,
     call: Call,
-    /// The answer, once the call was carried out.
+    /// The response, once the call was carried out.
     output: Option<Output>,
 }
 
@@ -79,7 +79,7 @@ pub fn valid(rng: &mut Rng, shape: HistoryShape) -> History {
     history
 }
 
-/// Falsifies one random answer in `history`. Returns `false` if there is no answer. The changed history may still be linearizable.
+/// Falsifies one random response in `history`. Returns `false` if there is no response. The changed history may still be linearizable.
 pub fn forge(rng: &mut Rng, history: &mut History) -> bool {
     let is_answered = |place: &usize| history.operations()[*place].completion.is_some();
     let completion: Vec<usize> = (0..history.operations().len()).filter(is_answered).collect();
@@ -134,7 +134,7 @@ fn draw_call(rng: &mut Rng, kind: Kind, unique: u64) -> Call {
     }
 }
 
-/// Sometimes removes detail from an answer: a number becomes `Done`, and a list becomes its length.
+/// Sometimes removes detail from a response: a number becomes `Done`, and a list becomes its length.
 fn drop_detail(rng: &mut Rng, output: Output) -> Output {
     let (says_little, says_len) = (rng.chance(200), rng.chance(300));
     if matches!(output, Output::Number(_)) && says_little {

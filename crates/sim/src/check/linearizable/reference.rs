@@ -14,7 +14,7 @@ pub struct Objects {
 }
 
 impl Objects {
-    /// Executes `call` on `object` and returns the full answer. For example, a read of a list returns all its values, not only its length.
+    /// Executes `call` on `object` and returns the full response. For example, a read of a list returns all its values, not only its length.
     pub fn perform(&mut self, object: Object, call: Call) -> Output {
         match object.kind {
             Kind::Register | Kind::Counter => self.perform_number(object, call),
@@ -74,7 +74,7 @@ impl Objects {
     }
 }
 
-/// Whether `seen`, a client's possibly less detailed answer, is consistent with the complete answer `full`.
+/// Whether `seen`, a client's possibly less detailed response, is consistent with the complete response `full`.
 pub fn is_consistent(full: &Output, call: Call, seen: &Output) -> bool {
     match (full, seen) {
         (Output::Values(values), Output::Number(len)) => *len == values.len() as u64,

@@ -1,12 +1,12 @@
 //! The linearizability checker. It uses only the calls and answers that clients saw. For each object, it searches for an order of the operations that
-//! explains every answer (Wing and Gong 1993). It never tries the same set of operations in the same state twice (Lowe 2017). The search can take
-//! exponential time, so it has a limit. The limit counts steps, not time, so a history gets the same verdict on every computer.
+//! explains every response (Wing and Gong 1993). It never tries the same set of operations in the same state twice (Lowe 2017). The search can take
+//! exponential time, so it has a limit. The limit counts steps, not time, so a history gets the same verdict on every host.
 //!
 //! These rules keep the search cheap:
 //! - Each object is checked separately.
 //! - Operations with an unknown outcome are tried last. If several of them have the same kind and arguments, they are tried only in the order of their calls.
-//! - If an answer reveals the value at a list position, no other value is tried at that position.
-//! - If an answer reveals which operation produced a revision of an instance, no other operation is tried for that revision.
+//! - If a response reveals the value at a list position, no other value is tried at that position.
+//! - If a response reveals which operation produced a revision of an instance, no other operation is tried for that revision.
 //! - A list never shrinks, so all reads that saw length n are ordered before the append that makes the length n + 1.
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -18,9 +18,9 @@ use crate::check::violation::Violation;
 /// The result of the linearizability check.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Verdict {
-    /// For each object, some order of the operations explains all answers.
+    /// For each object, some order of the operations explains all responses.
     Linearizable,
-    /// For one object, no order of the operations explains all answers.
+    /// For one object, no order of the operations explains all responses.
     Broken {
         /// The object whose history is not linearizable.
         object: Object,
@@ -49,7 +49,7 @@ pub struct Effort {
 pub fn check_history(history: &History, max_steps: u64) -> (Verdict, Effort) {
     let mut objects: BTreeMap<Object, Vec<&Operation>> = BTreeMap::new();
     for operation in history.operations() {
-        // Skip refused operations, which must have no effect. If one had an effect, no order explains the answers of the other operations.
+        // Skip refused operations, which must have no effect. If one had an effect, no order explains the responses of the other operations.
         if operation.completion.as_ref().is_none_or(|completed| completed.output != Output::Refused) {
             objects.entry(operation.object).or_default().push(operation);
         }
@@ -81,7 +81,7 @@ pub fn check(history: &History, max_steps: u64) -> Result<bool, Violation> {
         Verdict::Linearizable => Ok(true),
         Verdict::Undecided { .. } => Ok(false),
         Verdict::Broken { object, blocked, explained } => Err(Violation::safety(
-            "some order of all operations on an object explains every answer",
+            "the history is linearizable",
             format!("{object:?}: after {explained} operations nothing explains {blocked:?}"),
         )),
     }
@@ -90,13 +90,13 @@ pub fn check(history: &History, max_steps: u64) -> Result<bool, Violation> {
 /// The search for a valid order of the operations on one object.
 struct Search<'a> {
     object: Object,
-    /// The answered operations, followed by the operations with an unknown outcome. Each group is sorted by call time.
+    /// The completed operations, followed by the operations with an unknown outcome. Each group is sorted by call time.
     operations: Vec<&'a Operation>,
-    /// The number of answered operations.
+    /// The number of completed operations.
     answered_len: usize,
     /// For each operation with an unknown outcome: the previous such operation with an equal call.
     twins: Vec<Option<usize>>,
-    /// Maps each list position to its value, if an answer to a client reveals that value.
+    /// Maps each list position to its value, if a response to a client reveals that value.
     places: BTreeMap<u64, u64>,
     /// For each list length: the number of reads that returned this length and that the search has not linearized yet.
     readers: BTreeMap<u64, usize>,
@@ -191,7 +191,7 @@ impl<'a> Search<'a> {
     }
 
     /// Finds the first operation, from position `from` on, that can come next in the linearization. Returns the operation and the state after it. An
-    /// operation cannot come next if it was called after the answer to an operation that is not linearized yet.
+    /// operation cannot come next if it was called after the response to an operation that is not linearized yet.
     fn candidate(&mut self, state: State, from: usize) -> Option<(usize, State)> {
         let horizon = self.pending.horizon(&self.operations);
         let mut at = if from < self.answered_len { self.pending.call_from(from) } else { None };
@@ -238,7 +238,7 @@ impl<'a> Search<'a> {
         {
             return None;
         }
-        // Skip an unanswered operation that would not change the state: any valid order is also valid without it.
+        // Skip an unfinished operation that would not change the state: any valid order is also valid without it.
         if completed.is_none() && next == state {
             return None;
         }
@@ -272,7 +272,7 @@ impl<'a> Search<'a> {
     }
 }
 
-/// The list length that an operation saw, if it is an answered read of a list.
+/// The list length that an operation saw, if it is a completed read of a list.
 fn length_seen(operation: &Operation) -> Option<u64> {
     match (
         operation.object.kind,
@@ -285,7 +285,7 @@ fn length_seen(operation: &Operation) -> Option<u64> {
     }
 }
 
-/// Reconstructs a list from the answers to its appends and reads. Returns a map from list position to value. If two answers disagree about a
+/// Reconstructs a list from the responses to its appends and reads. Returns a map from list position to value. If two responses disagree about a
 /// position, either value may be kept: the history is not linearizable anyway.
 fn shown_places(completed: &[&Operation]) -> BTreeMap<u64, u64> {
     let mut places = BTreeMap::new();
@@ -303,8 +303,8 @@ fn shown_places(completed: &[&Operation]) -> BTreeMap<u64, u64> {
     places
 }
 
-/// Collects the revisions of a `lifecycle` instance from the answers to clients: the state at each revision, and the operation
-/// that produced it, if known. If two answers disagree, either may be kept, because the search then fails anyway.
+/// Collects the revisions of a `lifecycle` instance from the responses to clients: the state at each revision, and the operation
+/// that produced it, if known. If two responses disagree, either may be kept, because the search then fails anyway.
 fn shown_revisions(completed: &[&Operation]) -> BTreeMap<u64, (Phase, Option<usize>)> {
     let mut revisions: BTreeMap<u64, (Phase, Option<usize>)> = BTreeMap::new();
     for (place, operation) in completed.iter().enumerate() {
@@ -321,12 +321,12 @@ fn shown_revisions(completed: &[&Operation]) -> BTreeMap<u64, (Phase, Option<usi
     revisions
 }
 
-/// The answered operations that the search has not linearized yet, in two linked lists: by call time and by answer time. Linked
+/// The completed operations that the search has not linearized yet, in two linked lists: by call time and by response time. Linked
 /// lists make it cheap to remove an operation, and to reinsert it when the search backtracks.
 struct Pending {
     calls: Links,
     answers: Links,
-    /// The operations sorted by answer time. `rank` holds each operation's position in this list.
+    /// The operations sorted by response time. `rank` holds each operation's position in this list.
     by_answer: Vec<usize>,
     rank: Vec<usize>,
 }
@@ -343,12 +343,12 @@ impl Pending {
         Pending { calls, answers, by_answer, rank }
     }
 
-    /// The operation with the earliest answer among those that are not linearized yet.
+    /// The operation with the earliest response among those that are not linearized yet.
     fn first_answer(&self) -> Option<usize> {
         self.answers.from(0).map(|place| self.by_answer[place])
     }
 
-    /// The earliest answer time among the operations that are not linearized yet. An operation called after that time cannot be linearized next.
+    /// The earliest response time among the operations that are not linearized yet. An operation called after that time cannot be linearized next.
     fn horizon(&self, operations: &[&Operation]) -> u64 {
         let first = self.first_answer().and_then(|operation| operations[operation].completion.as_ref());
         first.map_or(u64::MAX, |completed| completed.at)

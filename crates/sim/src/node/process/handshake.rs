@@ -42,7 +42,7 @@ impl Process {
         match other.identity.admit(node, self.claim(), false) {
             Ok(()) => {}
             Err(LogError::StaleStart { known, .. }) => {
-                env.count("older start refused");
+                env.count("stale start rejected");
                 env.log_node(node, || {
                     format!("is refused by {peer} as start {}: it knows start {}", start.number, known.number)
                 });

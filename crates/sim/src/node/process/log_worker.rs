@@ -39,11 +39,11 @@ impl Process {
     fn on_full(&mut self, env: &mut Env) {
         let written = self.log.written();
         let first = self.writing.iter().find(|write| write.number > written).map(|write| write.number);
-        self.refused = Some(first.expect("a batch that found no room has a write that did not"));
+        self.refused = Some(first.expect("a failed batch contains an unwritten write"));
         self.refuses = true;
         self.writing.retain(|write| write.number <= written);
         self.writes.clear();
-        env.log_node(self.pid.node, || format!("finds no room on its disk from {:?} on", self.refused));
+        env.log_node(self.pid.node, || format!("has no disk space for {:?} and later writes", self.refused));
     }
 
     /// The log worker's sync returns: the messages that waited for it leave.

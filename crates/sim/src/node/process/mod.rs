@@ -1,4 +1,4 @@
-//! A running node: the production replica, log and applier, over the simulated disk. This file replaces the async switchboard: it
+//! A running node: the production replica, log and applier, over the simulated disk. This file replaces the async runtime: it
 //! executes effects and feeds their results back as inputs. Turns, writes, syncs and applies are separate events with their own
 //! delays, so a crash can happen between any two.
 
@@ -452,7 +452,7 @@ impl Process {
             }
             Effect::RespondAdmin { ticket, result } => {
                 let is_transfer = self.cluster_tickets.remove(&ticket);
-                let is_transfer = is_transfer.expect("each ticket is answered exactly once");
+                let is_transfer = is_transfer.expect("each ticket gets exactly one response");
                 env.log(node, || format!("{ticket:?}: {result:?}"));
                 env.count(admin_counter(is_transfer, &result));
             }
@@ -483,11 +483,11 @@ impl Process {
         // A forged state hash must not convince the node that its own state is wrong (`outvoted`), unless the cluster has only one voter.
         let is_tolerable = !outvoted || self.replica.raft().membership().voters.len() == 1;
         if is_tolerable && from.iter().all(|peer| env.impersonated == Some(*peer)) {
-            env.count("hostile: forged state marks");
+            env.count("forgery: false state checksum");
             return Ok(());
         }
         let what = format!("{} differs at {index} from {from:?}, outvoted: {outvoted}", self.pid.node);
-        Err(Violation::safety("all state machines do the same with the same entries", what))
+        Err(Violation::safety("state checksums agree on all nodes", what))
     }
 
     fn note_fact(&self, env: &mut Env, fact: &RaftEvent) -> Result<(), Violation> {
@@ -498,11 +498,11 @@ impl Process {
             && env.impersonated.is_none_or(|impersonated| impersonated != *from && impersonated != node)
         {
             let what = format!("{node} refuses a message of {from}: {reason}");
-            return Err(Violation::safety("no message of a correct node is refused", what));
+            return Err(Violation::safety("no message from a correct node is rejected", what));
         }
         if env.profile.calm && matches!(fact, RaftEvent::VoteWithheld { from, .. } if *from == node) {
             let what = format!("{node} was asked to take over and may not vote yet");
-            return Err(Violation::liveness("a successor may vote", what));
+            return Err(Violation::liveness("a transfer target is allowed to vote", what));
         }
         if let RaftEvent::Rejoined { .. } = fact {
             self.connect(env);
@@ -612,7 +612,7 @@ impl Process {
     }
 
     fn respond(&mut self, env: &mut Env, ticket: Ticket, kind: ResponseKind) {
-        let request = self.requests.remove(&ticket).expect("each ticket is answered exactly once");
+        let request = self.requests.remove(&ticket).expect("each ticket gets exactly one response");
         env.after(CLIENT_DELAY_US, Event::Response(Response { request: request.name, kind }));
     }
 

@@ -24,7 +24,7 @@ pub(super) struct RollbackMonitor {
     accepted_by: BTreeSet<NodeId>,
     /// Whether the node was warned that its disk is outdated: by a refused handshake, or by a heartbeat that refers to an entry that it has lost.
     was_warned: bool,
-    /// Whether the node has marked itself as behind since a peer last warned it that its disk is outdated.
+    /// Whether the node has marked itself as rolled back since a peer last warned it that its disk is outdated.
     has_reacted: bool,
     /// Set if a heartbeat in the current turn shows that the node has lost an acknowledged entry: the heartbeat's term, and the entry.
     lost: Option<(Term, EntryId)>,
@@ -50,10 +50,10 @@ impl RollbackMonitor {
     }
 
     /// Checks after a turn that the node has noticed a lost entry. A heartbeat contains the id of the last entry that the node has acknowledged. If
-    /// the node no longer has that entry, it must mark itself as behind.
+    /// the node no longer has that entry, it must mark itself as rolled back.
     ///
     /// # Errors
-    /// When the node lacks that entry and has not marked itself as behind.
+    /// When the node lacks that entry and has not marked itself as rolled back.
     pub(super) fn check_noticed(&mut self, env: &Env, raft: &Raft) -> Result<(), Violation> {
         self.has_reacted |= raft.is_rolled_back();
         // Skip the check if the term has changed: a newer leader may have truncated the entry.
@@ -62,7 +62,7 @@ impl RollbackMonitor {
             return Ok(());
         }
         let what = format!("{} has acknowledged {id}, which it lacks: {}", raft.node(), raft.status());
-        Err(Violation::safety("a node notices that it lacks what a leader has counted", what))
+        Err(Violation::safety("a node detects the loss of acknowledged entries", what))
     }
 
     /// Called when a node on an older copy of its disk is about to store an unsafe vote. Returns true if the node had no way to detect its data loss.
@@ -85,7 +85,7 @@ impl RollbackMonitor {
         // term, but the node may have forgotten a vote in a later term.
         let has_caught_up = self.has_reacted && !env.checks.is_rolled_back(raft.node());
         if self.was_warned && !has_caught_up {
-            let rule = "a node that holds less than it acknowledged does not vote";
+            let rule = "a rolled-back node does not vote";
             return Err(Violation::safety(rule, what()));
         }
         let membership = raft.membership();
@@ -93,7 +93,7 @@ impl RollbackMonitor {
         if self.ticks < env.profile.limits.election_timeout_ticks
             && !others.all(|voter| self.accepted_by.contains(voter))
         {
-            let rule = "a node that has started waits for its peers before it votes";
+            let rule = "a restarted node waits for its peers before it votes";
             return Err(Violation::safety(rule, what()));
         }
         Ok(true)

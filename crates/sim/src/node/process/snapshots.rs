@@ -127,7 +127,7 @@ impl Process {
     fn snapshot_failed(&mut self, env: &mut Env, error: &LogError) -> Stopped {
         env.log(self.pid.node, || format!("writes no snapshot: {error}"));
         if matches!(error, LogError::Full { .. }) {
-            env.count("no room for a snapshot");
+            env.count("no space for a snapshot");
             self.enqueue(env, Input::SnapshotFailed);
             return Stopped::No;
         }
@@ -147,7 +147,7 @@ impl Process {
                 Stopped::No
             }
             Err(LogError::Full { .. }) => {
-                env.count("no room to cut the log");
+                env.count("no space to compact the log");
                 self.enqueue(env, Input::Compacted { base: before });
                 Stopped::No
             }
@@ -171,7 +171,7 @@ impl Process {
             };
         }
         env.count("snapshot installed");
-        env.log(self.pid.node, || format!("goes on from the snapshot up to {last}"));
+        env.log(self.pid.node, || format!("restores the snapshot up to {last}"));
         env.checks.on_restore(self.pid.node, last)?;
         self.compare_restored(env, INSTALLED)?;
         self.enqueue(env, self.applier.restored());
@@ -189,7 +189,7 @@ impl Process {
         let found = match read {
             Ok(found) => found,
             Err(LogError::Corrupt { .. }) => {
-                env.count("damaged chunk of a snapshot not given to a peer");
+                env.count("damaged snapshot chunk withheld");
                 Chunk::Damaged
             }
             Err(error) => return self.stops(env, &error),
@@ -232,12 +232,12 @@ impl Process {
                 Stopped::No
             }
             Err(LogError::Corrupt { .. }) => {
-                env.count("fetched snapshot was not what it promised");
+                env.count("fetched snapshot failed validation");
                 self.enqueue(env, Input::ChunkInvalid);
                 Stopped::No
             }
             Err(LogError::Full { .. }) => {
-                env.count("no room for a chunk of a snapshot");
+                env.count("no space for a chunk of a snapshot");
                 self.snapshots.incoming = None;
                 self.enqueue(env, Input::ChunkDiskFull);
                 Stopped::No
@@ -299,7 +299,7 @@ struct Source {
 impl Source {
     /// The violation to report after a failed restore; `None` if a disk error caused the failure.
     fn refusal(&self, node: NodeId, meta: &SnapshotMeta, error: &io::Error) -> Option<Violation> {
-        let what = format!("{node} does not take the one up to {}: {error}", meta.last);
+        let what = format!("{node} cannot restore the snapshot up to {}: {error}", meta.last);
         (!self.failed).then(|| Violation::safety("a snapshot can be restored", what))
     }
 }

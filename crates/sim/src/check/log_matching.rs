@@ -194,9 +194,9 @@ impl Logs {
         before.into_iter().chain(other)
     }
 
-    /// Whether a node has ever run on an older copy of its disk, or does so now.
-    pub(super) fn was_restored(&self, node: NodeId) -> bool {
-        self.promised(node).next().is_some()
+    /// Whether `node` had reached `term` on a disk that it no longer runs on, so that it may have lost a vote of that term.
+    pub(super) fn may_have_lost_vote(&self, node: NodeId, term: Term) -> bool {
+        self.promised(node).any(|(_, hard_state)| hard_state.term >= term)
     }
 
     /// Whether the node's durable log is older than one of these logs:

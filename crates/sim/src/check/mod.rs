@@ -312,18 +312,23 @@ impl Checks {
     /// When a second vote in one term became durable.
     pub fn on_durable(&mut self, node: NodeId, number: WriteNumber) -> Result<(), Violation> {
         let hard_state = self.logs.on_durable(node, number)?;
-        match hard_state.vote {
-            // The rule "one vote in a term" has two exceptions for a node on an older copy of its disk. While the node knows that it has lost data,
-            // it may store a vote, which it never sends. It may also vote for the node that has already won the term.
-            Some(vote)
-                if hard_state.rolled_back && self.logs.has_forgotten(node, hard_state.term, vote)
-                    || self.logs.was_restored(node) && self.elections.has_won(vote, hard_state.term) =>
-            {
-                Ok(())
-            }
-            Some(vote) => self.elections.on_vote(node, hard_state.term, vote),
-            None => Ok(()),
+        let Some(vote) = hard_state.vote else { return Ok(()) };
+        // A node that knows of its rollback may store a conflicting vote, because it never sends it.
+        if hard_state.rolled_back && self.logs.has_forgotten(node, hard_state.term, vote) {
+            return Ok(());
         }
+        self.on_vote(node, hard_state.term, vote)
+    }
+
+    /// Checks that `voter` votes once per term.
+    ///
+    /// A rollback that no peer can detect may erase a vote (`docs/backups.md`), and the voter may then grant a late request from the winner of
+    /// that term. That elects nobody, so it is allowed, but only in the terms whose votes the voter can have lost.
+    fn on_vote(&mut self, voter: NodeId, term: Term, candidate: NodeId) -> Result<(), Violation> {
+        if self.logs.may_have_lost_vote(voter, term) && self.elections.has_won(candidate, term) {
+            return Ok(());
+        }
+        self.elections.on_vote(voter, term, candidate)
     }
 
     /// Records that a node's disk is full and has dropped the pending writes whose number is `from` or higher.
@@ -364,16 +369,7 @@ impl Checks {
             Message::VoteRequest { .. } => {
                 self.elections.on_vote(envelope.from, envelope.term, envelope.from)
             }
-            // An undetected older copy may vote again (docs/backups.md). A vote for the node that has already won the term elects nobody.
-            Message::VoteResponse { granted: true, .. }
-                if self.logs.was_restored(envelope.from)
-                    && self.elections.has_won(envelope.to, envelope.term) =>
-            {
-                Ok(())
-            }
-            Message::VoteResponse { granted: true, .. } => {
-                self.elections.on_vote(envelope.from, envelope.term, envelope.to)
-            }
+            Message::VoteResponse { granted: true, .. } => self.on_vote(envelope.from, envelope.term, envelope.to),
             Message::VoteResponse { granted: false, .. }
             | Message::PreVoteRequest { .. }
             | Message::PreVoteResponse { .. }
@@ -449,5 +445,36 @@ impl Checks {
     /// How many leaders there were.
     pub fn leaders(&self) -> u64 {
         self.elections.leaders()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::disk::SimDisk;
+    use crate::node::storage;
+    use crate::rng::Rng;
+
+    const WINNER: NodeId = NodeId::new(1);
+    const LOSER: NodeId = NodeId::new(2);
+    const VOTER: NodeId = NodeId::new(3);
+
+    /// Rolls back a voter that had reached term 5, and lets it vote for both the loser and the winner of `term`.
+    fn vote_twice_after_rollback(term: u64) -> Result<(), Violation> {
+        let disk = SimDisk::new(Rng::new(1));
+        let (_, mut stored, entries) = storage::open(&disk, &[WINNER, LOSER, VOTER], 1 << 20, 1 << 16).unwrap();
+        stored.hard_state.term = Term(5);
+        let mut checks = Checks::default();
+        checks.on_start(VOTER, &stored, &entries)?;
+        checks.on_rollback(VOTER);
+        checks.on_vote(VOTER, Term(term), LOSER)?;
+        checks.elections.on_leader(WINNER, Term(term))?;
+        checks.on_vote(VOTER, Term(term), WINNER)
+    }
+
+    #[test]
+    fn a_rollback_excuses_a_second_vote_only_in_terms_before_it() {
+        assert_eq!(vote_twice_after_rollback(5), Ok(()));
+        assert_eq!(vote_twice_after_rollback(6).unwrap_err().rule, "a node votes once per term");
     }
 }

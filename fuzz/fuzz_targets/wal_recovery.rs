@@ -47,9 +47,9 @@ fuzz_target!(|input: Input| {
         match edit {
             Some(edit) => {
                 edit.apply(&mut bytes);
-                disk.plant(name, &bytes);
+                disk.overwrite(name, &bytes);
             }
-            None => disk.uproot(name),
+            None => disk.delete(name),
         }
     }
 

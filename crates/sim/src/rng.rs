@@ -22,7 +22,7 @@ impl Rng {
     }
 
     /// A separate generator for the part of a run called `name`. Disabling one fault then does not change the random numbers of other
-    /// parts, so a failing run can be shrunk and still fail in the same way.
+    /// parts, so a failing run can be shrunk and still fail in the same way. The name is part of the seed: renaming a stream changes every run.
     pub fn stream(seed: u64, name: &str) -> Rng {
         Rng::new(hash_bytes(hash_word(HASH_START, seed), name.as_bytes()))
     }

@@ -1,5 +1,5 @@
 //! A declared machine `jobs` that uses the features of definitions, and a simple reference model of it. Clients create, move, take,
-//! delete and migrate a few jobs. The model gets the same commands in log order, and must produce the same answers and jobs.
+//! delete and migrate a few jobs. The model gets the same commands in log order, and must produce the same replies and jobs.
 
 use quorate_machine::{
     Command, EventFilter, Expect, FeedEvent, Format, HistoryKind, Place, ProposeCommand, Registry, Reply,

@@ -278,7 +278,7 @@ impl Checks {
     /// Checks the reads that a leader has confirmed by a heartbeat round in its current turn.
     ///
     /// # Errors
-    /// When no quorum of the current membership has answered a new heartbeat round.
+    /// When no quorum of the current membership has confirmed a new heartbeat round.
     pub fn on_reads_by_round(&mut self, node: NodeId) -> Result<(), Violation> {
         self.rounds.on_served(node, self.members.in_force(node))
     }

@@ -1,6 +1,6 @@
 //! Checks that the state after a snapshot, an install or a restart equals the state from applying the whole log. States are compared by the bytes of
 //! their snapshots. These cover the state machine, the ordered tables of sessions and keys, the members, the time, the feature level and the state
-//! hash. Runs with a user's state machine are skipped, because it may encode equal states differently; `user_check.rs` checks those runs.
+//! hash. Runs with a user's state machine are skipped, because it may encode equal states differently; `user_machine.rs` checks those runs.
 
 use std::collections::BTreeMap;
 

@@ -1,4 +1,4 @@
-//! Checks linearizable reads without a lease (thesis 6.4). A leader may serve them only after a quorum has answered a new heartbeat round, which no
+//! Checks linearizable reads without a lease (thesis 6.4). A leader may serve them only after a quorum has confirmed a new heartbeat round, which no
 //! earlier read has used. A joint membership needs a majority of both sets of voters. Only responses that reached the leader count.
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -20,7 +20,7 @@ pub(super) struct Rounds {
 #[derive(Debug, Default)]
 struct Responses {
     term: Term,
-    /// The newest round that each peer has answered.
+    /// The newest round that each peer has confirmed.
     newest_round: BTreeMap<NodeId, u64>,
     /// The peers that have reported lost data. The leader may or may not have counted their heartbeat responses toward a quorum, depending on the
     /// order in which messages arrived.
@@ -30,7 +30,7 @@ struct Responses {
 }
 
 impl Responses {
-    /// The newest heartbeat round that a quorum has answered. The quorum may include the leader, and the peers for which `counts` is true.
+    /// The newest heartbeat round that a quorum has confirmed. The quorum may include the leader, and the peers for which `counts` is true.
     fn confirmed(&self, leader: NodeId, membership: &Membership, counts: impl Fn(NodeId) -> bool) -> u64 {
         let has_responded = |voter: NodeId, round: u64| {
             voter == leader
@@ -77,7 +77,7 @@ impl Rounds {
         }
     }
 
-    /// Checks that a leader served reads only after a new heartbeat round was answered by a quorum of one of the memberships `in_force`.
+    /// Checks that a leader served reads only after a new heartbeat round was confirmed by a quorum of one of the memberships `in_force`.
     pub(super) fn on_served<'a>(
         &mut self,
         leader: NodeId,
@@ -98,7 +98,7 @@ impl Rounds {
             return Ok(());
         }
         let what = format!(
-            "{leader} serves reads in {}; a quorum has answered round {confirmed}, which earlier reads have used; responses: {:?}",
+            "{leader} serves reads in {}; a quorum has confirmed round {confirmed}, which earlier reads have used; responses: {:?}",
             responses.term, responses.newest_round
         );
         Err(Violation::safety("a read waits for a heartbeat round that a quorum of the current membership confirms", what))

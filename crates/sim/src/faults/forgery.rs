@@ -103,8 +103,8 @@ fn forge(rng: &mut Rng, from: NodeId, status: &Status, is_whole: bool) -> PeerMe
             PeerMessage::StateChecksums { checksums: vec![mark] }
         }
         11 => {
-            let answered = ProposalResponse { outcome: Ok(Bytes::from_static(b"made up")), trace: None };
-            PeerMessage::ForwardResponses { responses: vec![(ticket, ForwardResponse::Proposal(answered))] }
+            let response = ProposalResponse { outcome: Ok(Bytes::from_static(b"made up")), trace: None };
+            PeerMessage::ForwardResponses { responses: vec![(ticket, ForwardResponse::Proposal(response))] }
         }
         12 => PeerMessage::SnapshotChunkRequest { last: EntryId::new(last.term.0, number), chunk: number },
         13 => PeerMessage::SnapshotFetching { last: EntryId::new(last.term.0, number) },
@@ -180,7 +180,7 @@ fn heartbeat_response(round: u64) -> Message {
 
 /// Builds a command that clients must not propose: an internal command of the engine, or bytes that cannot be decoded.
 fn internal_command(rng: &mut Rng) -> Bytes {
-    let request_id = Some(RequestId::Key(Bytes::from_static(b"hostile")));
+    let request_id = Some(RequestId::Key(Bytes::from_static(b"forgery")));
     let (kind, body) = match rng.below(3) {
         0 => (CommandKind::RaiseLevel, Bytes::copy_from_slice(&Level::MAX.to_bytes())),
         1 => (CommandKind::OpenSession, Bytes::new()),

@@ -7,46 +7,46 @@ use quorate_replica::admin::{AdminResult, ClusterError};
 use crate::world::env::Env;
 
 /// Counts an event that a node has reported, for the coverage statistics.
-pub(crate) fn count_fact(env: &mut Env, fact: &RaftEvent) {
-    if matches!(fact, RaftEvent::InvalidMessage { .. }) {
+pub(crate) fn count_event(env: &mut Env, event: &RaftEvent) {
+    if matches!(event, RaftEvent::InvalidMessage { .. }) {
         env.count("forgery: message rejected");
     }
-    if matches!(fact, RaftEvent::LeaderSuspected { .. }) {
+    if matches!(event, RaftEvent::LeaderSuspected { .. }) {
         env.count("leader suspected after a refused connection");
     }
-    if matches!(fact, RaftEvent::CaughtUpFromVoter { .. }) {
+    if matches!(event, RaftEvent::CaughtUpFromVoter { .. }) {
         env.count("candidate caught up by a voter");
     }
-    if let RaftEvent::SteppedDown { reason, .. } = fact
+    if let RaftEvent::SteppedDown { reason, .. } = event
         && let Some((_, name)) = STEP_DOWN_REASONS.iter().find(|(why, _)| why == reason)
     {
         env.count(name);
     }
-    if matches!(fact, RaftEvent::DamageDetected { .. }) {
+    if matches!(event, RaftEvent::DamageDetected { .. }) {
         env.count("damage: entries lost");
-    } else if matches!(fact, RaftEvent::SnapshotLost { .. }) {
+    } else if matches!(event, RaftEvent::SnapshotLost { .. }) {
         env.count("damage: snapshot lost");
-    } else if matches!(fact, RaftEvent::CommitInferred { .. }) {
+    } else if matches!(event, RaftEvent::CommitInferred { .. }) {
         env.count("damage: commit inferred from a lost snapshot");
-    } else if matches!(fact, RaftEvent::EntriesRepaired { .. }) {
+    } else if matches!(event, RaftEvent::EntriesRepaired { .. }) {
         env.count("damage: entries repaired by a peer");
-    } else if matches!(fact, RaftEvent::RepairCompleted) {
+    } else if matches!(event, RaftEvent::RepairCompleted) {
         env.count("damage: node repaired");
-    } else if matches!(fact, RaftEvent::LeaseReleased) {
+    } else if matches!(event, RaftEvent::LeaseReleased) {
         env.count("lease: released for a transfer");
-    } else if let RaftEvent::VoteWithheld { after_start, .. } = fact {
+    } else if let RaftEvent::VoteWithheld { after_start, .. } = event {
         env.count(if *after_start { "lease: vote withheld after a start" } else { "lease: vote withheld" });
-    } else if matches!(fact, RaftEvent::MembershipChanged { members, .. } if members.is_joint()) {
+    } else if matches!(event, RaftEvent::MembershipChanged { members, .. } if members.is_joint()) {
         env.count("members: joint");
-    } else if *fact == RaftEvent::WritesPaused {
+    } else if *event == RaftEvent::WritesPaused {
         env.count("disk full: node paused");
-    } else if *fact == RaftEvent::WritesResumed {
+    } else if *event == RaftEvent::WritesResumed {
         env.count("disk full: node resumed");
-    } else if matches!(fact, RaftEvent::SteppedDown { reason, .. } if *reason == "its disk is full") {
+    } else if matches!(event, RaftEvent::SteppedDown { reason, .. } if *reason == "its disk is full") {
         env.count("disk full: leader stepped down");
-    } else if matches!(fact, RaftEvent::SteppedDown { reason, .. } if reason.starts_with("it was removed")) {
+    } else if matches!(event, RaftEvent::SteppedDown { reason, .. } if reason.starts_with("it was removed")) {
         env.count("members: leader removed");
-    } else if let RaftEvent::ClockSkew { exceeds_limit: is_off, .. } = fact {
+    } else if let RaftEvent::ClockSkew { exceeds_limit: is_off, .. } = event {
         env.count(if *is_off { "clock: skew detected" } else { "clock: skew resolved" });
     }
 }

@@ -222,7 +222,7 @@ impl Profile {
         DRAWN.into_iter().filter_map(|(name, is_drawn)| is_drawn(self).then_some(name)).collect()
     }
 
-    /// The standard settings for measuring the simulator's speed. Five nodes answer about 200 operations a second from ten
+    /// The standard settings for measuring the simulator's speed. Five nodes serve about 200 operations a second from ten
     /// clients. The fault phase lasts 20 seconds, with about one fault a second. The network loses, duplicates and delays a few
     /// messages. The limits are the defaults, except that a snapshot is due after 100 entries and a turn may be up to 2 ms late.
     pub fn standard(seed: u64) -> Profile {

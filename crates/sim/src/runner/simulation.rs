@@ -1,5 +1,5 @@
 //! Tests a user's state machine in the simulator, with the same faults and checks as the built-in workload. Every node runs the user's
-//! state machine. Start with this file; `user.rs` erases the machine's types, and `check/user_check.rs` has the rules.
+//! state machine. `workload::user_machine` erases its types, and `check::user_machine` has the checks.
 
 use std::fmt;
 use std::ops::RangeInclusive;

@@ -1,5 +1,5 @@
-//! The simulated clients. Each has one operation open at a time, and retries it with the same request id, on any node, until it is
-//! answered. The cluster must keep every write that it has acknowledged.
+//! The simulated clients. Each has one operation open at a time, and retries it with the same request id, on any node, until it
+//! completes. The cluster must keep every write that it has acknowledged.
 
 use std::collections::BTreeMap;
 
@@ -39,7 +39,7 @@ pub struct Client {
     attempts: u32,
     /// When the open operation was first sent, in microseconds.
     began_us: u64,
-    /// Two counts for the client's current operation: the requests sent, and the requests answered with "not accepted".
+    /// Two counts for the client's current operation: the requests sent, and the requests rejected as "not accepted".
     copies: (u64, u64),
     /// The sequence of the next request in the session; 0 while the session is not open.
     sequence: u64,
@@ -68,7 +68,7 @@ pub struct Client {
     version_floor: u64,
     /// Generates the client's commands for the user's state machine, if the run has one.
     user_commands: Option<CommandGenerator>,
-    /// The number of the client's last operation. The client stops when that operation is answered.
+    /// The number of the client's last operation. The client stops when that operation completes.
     operation_final: Option<u64>,
 }
 
@@ -481,7 +481,7 @@ impl Client {
         self.idle(env);
     }
 
-    /// Called when the cluster answers that it has forgotten the outcome of a write. If the write appends to a list that only this client writes, the
+    /// Called when the cluster reports that it has forgotten the outcome of a write. If the write appends to a list that only this client writes, the
     /// client then reads that list to learn the outcome. A client without a session waits before this read, because a delayed copy of the write may
     /// still be applied.
     fn on_forgotten(&mut self, env: &mut Env) {

@@ -19,9 +19,9 @@ pub(crate) struct CombinedMachine {
 /// encoding is:
 ///
 /// ```text
-/// ┌────────────┬───────────────────────┬───────┬─────┐
-/// │ MARK (u64) │ length of guest (u64) │ guest │ own │
-/// └────────────┴───────────────────────┴───────┴─────┘
+/// ┌────────────┬───────────────────────┬───────┬─────────┐
+/// │ MARK (u64) │ length of user (u64)  │ user  │ builtin │
+/// └────────────┴───────────────────────┴───────┴─────────┘
 /// ```
 ///
 /// If `user` is `None`, only `builtin` is encoded.
@@ -117,7 +117,7 @@ impl<T: Codec> Codec for Combined<T> {
         if !bytes.starts_with(&MARK.to_le_bytes()) {
             return Ok(Combined { builtin: T::decode(bytes)?, user: None });
         }
-        let short = || DecodeError::new(format!("{} bytes end within the guest's part", bytes.len()));
+        let short = || DecodeError::new(format!("{} bytes end within the user's part", bytes.len()));
         let len = bytes.get(8..16).and_then(|word| word.try_into().ok()).map(u64::from_le_bytes);
         let len = len.and_then(|len| usize::try_from(len).ok()).ok_or_else(short)?;
         let end = len.checked_add(16).filter(|end| *end <= bytes.len()).ok_or_else(short)?;

@@ -20,7 +20,7 @@ pub fn write_request(value: u64) -> Request {
     let builtin = Append { client: PROBES.0, value, command: None };
     let mut body = Vec::new();
     Combined { builtin, user: None }.encode(&mut body);
-    let request_id = Some(RequestId::Key(Bytes::from(format!("scouts {value}"))));
+    let request_id = Some(RequestId::Key(Bytes::from(format!("probes {value}"))));
     let envelope = CommandEnvelope { request_id, body: body.into(), ..CommandEnvelope::default() };
     Request { name: RequestName { client: PROBES, operation: value }, kind: RequestKind::Propose(envelope) }
 }

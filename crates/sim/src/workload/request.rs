@@ -49,7 +49,7 @@ pub enum RequestKind {
 /// The response of a node to a request.
 #[derive(Debug)]
 pub struct Response {
-    /// The operation that is answered.
+    /// The operation to which this responds.
     pub request: RequestName,
     /// The result of the request.
     pub kind: ResponseKind,

@@ -17,9 +17,9 @@ pub fn message(message: &PeerMessage) -> (&'static str, String) {
             (message_format::kind(&envelope.message), format!("{} {what}", envelope.term))
         }
         PeerMessage::Forward { proposals } => ("forward", format!("{} proposals", proposals.len())),
-        PeerMessage::ForwardResponses { responses: answers } => (
+        PeerMessage::ForwardResponses { responses } => (
             "forward-reply",
-            answers.iter().map(|(_, answer)| outcome(answer)).collect::<Vec<_>>().join(", "),
+            responses.iter().map(|(_, response)| outcome(response)).collect::<Vec<_>>().join(", "),
         ),
         PeerMessage::ForwardRead { ticket } => ("read", format!("ticket {}", ticket.0 % TICKET_MODULUS)),
         PeerMessage::StatusRequest { .. } => ("status", String::new()),
@@ -38,10 +38,10 @@ pub fn message(message: &PeerMessage) -> (&'static str, String) {
     }
 }
 
-fn outcome(answer: &ForwardResponse) -> String {
-    match answer {
-        ForwardResponse::Proposal(answered) => match &answered.outcome {
-            Ok(_) => "answered".into(),
+fn outcome(response: &ForwardResponse) -> String {
+    match response {
+        ForwardResponse::Proposal(response) => match &response.outcome {
+            Ok(_) => "ok".into(),
             Err(error) => format!("refused: {error}"),
         },
         ForwardResponse::ReadIndex { index, .. } => format!("apply ..{index} first"),

@@ -47,7 +47,7 @@ pub struct World {
     healed: Vec<NodeId>,
     healing: Rng,
     events: u64,
-    /// How many operations were answered during the fault phase.
+    /// How many operations completed during the fault phase.
     responses_under_faults: u64,
     /// Makes the run fail on purpose, to test how failures are reported.
     self_test: Option<SelfTest>,
@@ -420,7 +420,7 @@ impl World {
     /// Ends the fault phase, heals at least a quorum, and tells the clients to finish.
     fn heal(&mut self) -> Result<(), Violation> {
         self.env.now_us = self.env.now_us.max(self.env.profile.faulty_us);
-        self.responses_under_faults = self.env.checks.linearizable.answered();
+        self.responses_under_faults = self.env.checks.linearizable.responses();
         self.healed = heal::heal(&mut self.env, &mut self.members, self.healing.clone())?;
         for client in &mut self.clients {
             client.finish();

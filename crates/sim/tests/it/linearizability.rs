@@ -9,7 +9,7 @@ use quorate_sim::rng::Rng;
 const MAX_STEPS: u64 = 1_000_000;
 
 /// Builds the history of one object from `script`, and asserts that both checkers give the verdict `linearizable`. Each word is
-/// an event and begins with a process number. Calls: `1:W5` writes 5, `1:A5` appends 5, `1:+5` adds 5, `1:R` reads. Answers:
+/// an event and begins with a process number. Calls: `1:W5` writes 5, `1:A5` appends 5, `1:+5` adds 5, `1:R` reads. Responses:
 /// `1=5` returns 5, `1=ok` succeeds, `1=no` is refused. With `1?`, the process stops waiting.
 fn check(kind: Kind, script: &str, linearizable: bool) {
     let mut history = History::default();

@@ -37,7 +37,7 @@ fn a_new_process_supersedes_messages_of_the_old_one() {
     assert!(!network.lost_in_reset(5, pid(ONE, 1), TWO));
     assert!(!network.lost_in_reset(9, pid(ONE, 2), TWO));
     assert!(network.lost_in_reset(7, pid(ONE, 1), TWO));
-    assert!(!network.lost_in_reset(8, pid(ONE, 2), TWO), "messages of one life may overtake each other");
+    assert!(!network.lost_in_reset(8, pid(ONE, 2), TWO), "messages of one process may overtake each other");
 }
 
 #[test]

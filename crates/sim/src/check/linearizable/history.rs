@@ -1,6 +1,6 @@
 //! The calls of clients and their responses, in the order in which they happened. A process has one operation open at a time. An
-//! operation with an unknown outcome stays open forever: it may take effect at any later time, or never. A definite refusal is an
-//! answer like any other: such an operation must have changed nothing.
+//! operation with an unknown outcome stays open forever: it may take effect at any later time, or never. A definite refusal is a
+//! response like any other: such an operation must have changed nothing.
 
 use std::collections::BTreeMap;
 
@@ -34,7 +34,7 @@ pub struct Operation {
 pub struct Completion {
     /// The logical time of the response: its position among all calls and responses.
     pub at: u64,
-    /// The answer that the client received.
+    /// The response that the client received.
     pub output: Output,
 }
 
@@ -113,7 +113,7 @@ pub struct InstanceState {
     pub revision: u64,
 }
 
-/// The answer that a client received for a call.
+/// The response that a client received for a call.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Output {
     /// The call was refused before it reached the object, so it had no effect.
@@ -144,7 +144,7 @@ impl History {
         self.operations.push(Operation { process, object, call, called_at, completion: None });
     }
 
-    /// The open operation of a process is answered.
+    /// Records the response to the open operation of `process`.
     ///
     /// # Panics
     /// If the process has no open operation.

@@ -6,7 +6,7 @@
 //! - [`search`] uses only the calls, the responses and their times. For each object, it searches for an order of operations that explains all responses.
 //!   It is slower, but it can also check histories of real processes.
 //!
-//! Reading order: [`history`] (the records), [`model`] (the possible answers of an object), [`search`] (the checker). Three modules test the checker:
+//! Reading order: [`history`] (the records), [`model`] (the possible responses of an object), [`search`] (the checker). Three modules test the checker:
 //! [`reference`](mod@reference) (simple reference objects), [`brute_force`] (a checker that tries every order) and [`random`] (random histories).
 
 pub mod witness;

@@ -64,7 +64,7 @@ impl State {
     }
 }
 
-/// Returns `Some(next)` if the answer that a client received agrees with the model. A missing response and `Done` always agree. A numeric response must
+/// Returns `Some(next)` if the response that a client received agrees with the model. A missing response and `Done` always agree. A numeric response must
 /// equal `number`, the result that the model expects.
 fn admit(next: State, output: Option<&Output>, number: Option<u64>) -> Option<State> {
     let admitted = match output {

@@ -81,12 +81,12 @@ pub fn valid(rng: &mut Rng, shape: HistoryShape) -> History {
 
 /// Falsifies one random response in `history`. Returns `false` if there is no response. The changed history may still be linearizable.
 pub fn forge(rng: &mut Rng, history: &mut History) -> bool {
-    let is_answered = |place: &usize| history.operations()[*place].completion.is_some();
-    let completion: Vec<usize> = (0..history.operations().len()).filter(is_answered).collect();
+    let is_completed = |place: &usize| history.operations()[*place].completion.is_some();
+    let completion: Vec<usize> = (0..history.operations().len()).filter(is_completed).collect();
     let Some(place) = rng.pick(&completion) else { return false };
     let operation = &history.operations()[*place];
     let output = operation.completion.as_ref().map(|completion| completion.output.clone());
-    let forged = match output.expect("only answered operations were listed") {
+    let forged = match output.expect("only completed operations were listed") {
         Output::Refused | Output::Done => Output::Refused,
         Output::Number(number) if rng.chance(500) => Output::Number(number.saturating_sub(1)),
         Output::Number(number) => Output::Number(number + 1),

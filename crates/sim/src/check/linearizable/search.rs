@@ -1,4 +1,4 @@
-//! The linearizability checker. It uses only the calls and answers that clients saw. For each object, it searches for an order of the operations that
+//! The linearizability checker. It uses only the calls and responses that clients saw. For each object, it searches for an order of the operations that
 //! explains every response (Wing and Gong 1993). It never tries the same set of operations in the same state twice (Lowe 2017). The search can take
 //! exponential time, so it has a limit. The limit counts steps, not time, so a history gets the same verdict on every host.
 //!
@@ -93,7 +93,7 @@ struct Search<'a> {
     /// The completed operations, followed by the operations with an unknown outcome. Each group is sorted by call time.
     operations: Vec<&'a Operation>,
     /// The number of completed operations.
-    answered_len: usize,
+    completed_len: usize,
     /// For each operation with an unknown outcome: the previous such operation with an equal call.
     twins: Vec<Option<usize>>,
     /// Maps each list position to its value, if a response to a client reveals that value.
@@ -119,7 +119,7 @@ impl<'a> Search<'a> {
     fn new(object: Object, all: &[&'a Operation], max_steps: u64) -> Search<'a> {
         let (mut operations, unknown): (Vec<&Operation>, Vec<&Operation>) =
             all.iter().partition(|operation| operation.completion.is_some());
-        let answered_len = operations.len();
+        let completed_len = operations.len();
         // Leave out unanswered reads: they change nothing, and have no result to check.
         operations.extend(unknown.into_iter().filter(|operation| operation.call != Call::Read));
         let mut last: BTreeMap<Call, usize> = BTreeMap::new();
@@ -128,18 +128,18 @@ impl<'a> Search<'a> {
             .enumerate()
             .map(
                 |(place, operation)| {
-                    if place < answered_len { None } else { last.insert(operation.call, place) }
+                    if place < completed_len { None } else { last.insert(operation.call, place) }
                 },
             )
             .collect();
         Search {
             object,
-            answered_len,
+            completed_len,
             twins,
-            places: shown_places(&operations[..answered_len]),
+            places: shown_places(&operations[..completed_len]),
             readers: BTreeMap::new(),
-            revisions: shown_revisions(&operations[..answered_len]),
-            pending: Pending::new(&operations[..answered_len]),
+            revisions: shown_revisions(&operations[..completed_len]),
+            pending: Pending::new(&operations[..completed_len]),
             placed: vec![0; operations.len().div_ceil(64)],
             operations,
             tried: BTreeSet::new(),
@@ -156,11 +156,11 @@ impl<'a> Search<'a> {
         }
         let mut state = State::first(self.object.kind);
         let mut frames: Vec<Frame> = Vec::new();
-        let mut answered_placed = 0;
+        let mut completed_placed = 0;
         let (mut longest, mut longest_blocked) = (0, None);
         let mut next_try = 0;
         loop {
-            if answered_placed == self.answered_len {
+            if completed_placed == self.completed_len {
                 return Verdict::Linearizable;
             }
             if self.steps > self.max_steps {
@@ -169,15 +169,15 @@ impl<'a> Search<'a> {
             if let Some((operation, next)) = self.candidate(state, next_try) {
                 frames.push(Frame { operation, before: state });
                 self.place(operation);
-                answered_placed += usize::from(operation < self.answered_len);
+                completed_placed += usize::from(operation < self.completed_len);
                 (state, next_try) = (next, 0);
                 continue;
             }
             if longest_blocked.is_none() || frames.len() > longest {
-                (longest, longest_blocked) = (frames.len(), self.pending.first_answer());
+                (longest, longest_blocked) = (frames.len(), self.pending.first_completion());
             }
             let Some(frame) = frames.pop() else {
-                let blocked = longest_blocked.expect("an object without answers is linearizable");
+                let blocked = longest_blocked.expect("an object without responses is linearizable");
                 return Verdict::Broken {
                     object: self.object,
                     blocked: self.operations[blocked].clone(),
@@ -185,7 +185,7 @@ impl<'a> Search<'a> {
                 };
             };
             self.unplace(frame.operation);
-            answered_placed -= usize::from(frame.operation < self.answered_len);
+            completed_placed -= usize::from(frame.operation < self.completed_len);
             (state, next_try) = (frame.before, frame.operation + 1);
         }
     }
@@ -194,7 +194,7 @@ impl<'a> Search<'a> {
     /// operation cannot come next if it was called after the response to an operation that is not linearized yet.
     fn candidate(&mut self, state: State, from: usize) -> Option<(usize, State)> {
         let horizon = self.pending.horizon(&self.operations);
-        let mut at = if from < self.answered_len { self.pending.call_from(from) } else { None };
+        let mut at = if from < self.completed_len { self.pending.call_from(from) } else { None };
         while let Some(operation) = at {
             if self.operations[operation].called_at > horizon {
                 break;
@@ -204,7 +204,7 @@ impl<'a> Search<'a> {
             }
             at = self.pending.call_after(operation);
         }
-        for operation in from.max(self.answered_len)..self.operations.len() {
+        for operation in from.max(self.completed_len)..self.operations.len() {
             if self.operations[operation].called_at > horizon {
                 break;
             }
@@ -220,7 +220,7 @@ impl<'a> Search<'a> {
     }
 
     /// Tries to linearize `operation` next, and returns the resulting state. Returns `None` if that contradicts a client's
-    /// answer, or is redundant: for example, the search has already reached the same state with the same set of operations.
+    /// response, or is redundant: for example, the search has already reached the same state with the same set of operations.
     fn attempt(&mut self, state: State, operation: usize) -> Option<State> {
         self.steps += 1;
         let Operation { call, completion: completed, .. } = self.operations[operation];
@@ -256,7 +256,7 @@ impl<'a> Search<'a> {
         if let Some(len) = length_seen(self.operations[operation]) {
             *self.readers.entry(len).or_default() -= 1;
         }
-        if operation < self.answered_len {
+        if operation < self.completed_len {
             self.pending.remove(operation);
         }
     }
@@ -266,7 +266,7 @@ impl<'a> Search<'a> {
         if let Some(len) = length_seen(self.operations[operation]) {
             *self.readers.entry(len).or_default() += 1;
         }
-        if operation < self.answered_len {
+        if operation < self.completed_len {
             self.pending.reinsert(operation);
         }
     }
@@ -325,32 +325,32 @@ fn shown_revisions(completed: &[&Operation]) -> BTreeMap<u64, (Phase, Option<usi
 /// lists make it cheap to remove an operation, and to reinsert it when the search backtracks.
 struct Pending {
     calls: Links,
-    answers: Links,
+    completions: Links,
     /// The operations sorted by response time. `rank` holds each operation's position in this list.
-    by_answer: Vec<usize>,
+    by_completion: Vec<usize>,
     rank: Vec<usize>,
 }
 
 impl Pending {
     fn new(completed: &[&Operation]) -> Pending {
-        let mut by_answer: Vec<usize> = (0..completed.len()).collect();
-        by_answer.sort_by_key(|place| completed[*place].completion.as_ref().map(|completed| completed.at));
+        let mut by_completion: Vec<usize> = (0..completed.len()).collect();
+        by_completion.sort_by_key(|place| completed[*place].completion.as_ref().map(|completed| completed.at));
         let mut rank = vec![0; completed.len()];
-        for (place, operation) in by_answer.iter().enumerate() {
+        for (place, operation) in by_completion.iter().enumerate() {
             rank[*operation] = place;
         }
-        let (calls, answers) = (Links::new(completed.len()), Links::new(completed.len()));
-        Pending { calls, answers, by_answer, rank }
+        let (calls, completions) = (Links::new(completed.len()), Links::new(completed.len()));
+        Pending { calls, completions, by_completion, rank }
     }
 
     /// The operation with the earliest response among those that are not linearized yet.
-    fn first_answer(&self) -> Option<usize> {
-        self.answers.from(0).map(|place| self.by_answer[place])
+    fn first_completion(&self) -> Option<usize> {
+        self.completions.from(0).map(|place| self.by_completion[place])
     }
 
     /// The earliest response time among the operations that are not linearized yet. An operation called after that time cannot be linearized next.
     fn horizon(&self, operations: &[&Operation]) -> u64 {
-        let first = self.first_answer().and_then(|operation| operations[operation].completion.as_ref());
+        let first = self.first_completion().and_then(|operation| operations[operation].completion.as_ref());
         first.map_or(u64::MAX, |completed| completed.at)
     }
 
@@ -364,12 +364,12 @@ impl Pending {
 
     fn remove(&mut self, operation: usize) {
         self.calls.remove(operation);
-        self.answers.remove(self.rank[operation]);
+        self.completions.remove(self.rank[operation]);
     }
 
     fn reinsert(&mut self, operation: usize) {
         self.calls.reinsert(operation);
-        self.answers.reinsert(self.rank[operation]);
+        self.completions.reinsert(self.rank[operation]);
     }
 }
 

@@ -52,8 +52,8 @@ impl Witness {
         self.acknowledged
     }
 
-    /// How many operations were answered: writes acknowledged and reads served.
-    pub fn answered(&self) -> u64 {
+    /// The number of completed operations: writes acknowledged and reads served.
+    pub fn responses(&self) -> u64 {
         self.acknowledged + self.reads
     }
 

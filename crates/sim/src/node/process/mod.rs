@@ -37,7 +37,7 @@ use crate::node::clock::{Clock, Timer};
 use crate::node::config;
 use crate::node::levels;
 use crate::node::storage;
-use crate::runner::counters::{admin_counter, count_fact};
+use crate::runner::counters::{admin_counter, count_event};
 use crate::workload::combined::CombinedMachine;
 use crate::workload::ledger::Ledger;
 use crate::workload::request::{CLIENT_DELAY_US, Request, RequestKind, Response, ResponseKind};
@@ -443,8 +443,8 @@ impl Process {
             }
             Effect::StoreChunk { chunk, bytes } => self.store_chunk(env, Some((chunk, bytes))),
             Effect::DiscardSnapshot => self.store_chunk(env, None),
-            Effect::Respond { ticket, response: answered } => {
-                self.respond(env, ticket, ResponseKind::Proposed(answered.outcome));
+            Effect::Respond { ticket, response } => {
+                self.respond(env, ticket, ResponseKind::Proposed(response.outcome));
             }
             Effect::RejectRead { ticket, .. } => self.respond(env, ticket, ResponseKind::Refused),
             Effect::Diverged(Divergence { index, from, outvoted }) => {
@@ -467,7 +467,7 @@ impl Process {
                 self.is_superseded = true;
             }
             Effect::Traced(_) => {}
-            Effect::RaftEvent(fact) => self.note_fact(env, &fact)?,
+            Effect::RaftEvent(event) => self.on_event(env, &event)?,
         }
         Ok(())
     }
@@ -490,9 +490,9 @@ impl Process {
         Err(Violation::safety("state checksums agree on all nodes", what))
     }
 
-    fn note_fact(&self, env: &mut Env, fact: &RaftEvent) -> Result<(), Violation> {
+    fn on_event(&self, env: &mut Env, event: &RaftEvent) -> Result<(), Violation> {
         let node = self.pid.node;
-        if let RaftEvent::InvalidMessage { from, reason } = fact
+        if let RaftEvent::InvalidMessage { from, reason } = event
             // A node must never reject a peer's message as invalid, unless a simulated attacker forges messages in the name of either node. The
             // attacker can send invalid messages, and can cause responses to requests that the real node never sent.
             && env.impersonated.is_none_or(|impersonated| impersonated != *from && impersonated != node)
@@ -500,15 +500,15 @@ impl Process {
             let what = format!("{node} refuses a message of {from}: {reason}");
             return Err(Violation::safety("no message from a correct node is rejected", what));
         }
-        if env.profile.calm && matches!(fact, RaftEvent::VoteWithheld { from, .. } if *from == node) {
+        if env.profile.calm && matches!(event, RaftEvent::VoteWithheld { from, .. } if *from == node) {
             let what = format!("{node} was asked to take over and may not vote yet");
             return Err(Violation::liveness("a transfer target is allowed to vote", what));
         }
-        if let RaftEvent::Rejoined { .. } = fact {
+        if let RaftEvent::Rejoined { .. } = event {
             self.connect(env);
         }
-        count_fact(env, fact);
-        env.log(node, || format!("{fact:?}"));
+        count_event(env, event);
+        env.log(node, || format!("{event:?}"));
         Ok(())
     }
 
@@ -591,8 +591,8 @@ impl Process {
         }
         self.observed_seen = state.observed_len();
         self.compare_user_machine(env)?;
-        for answer in applied.responses {
-            self.respond(env, answer.ticket, ResponseKind::Proposed(answer.outcome));
+        for response in applied.responses {
+            self.respond(env, response.ticket, ResponseKind::Proposed(response.outcome));
         }
         self.enqueue(env, applied.report);
         Ok(Stopped::No)
@@ -680,5 +680,5 @@ impl Process {
     }
 }
 
-/// A heartbeat round number that no leader ever reaches. Forged heartbeat responses use it (`faults/impersonated.rs`).
+/// A heartbeat round number that no leader ever reaches. Forged heartbeat responses use it (`faults/forgery.rs`).
 pub(crate) const FORGED_ROUND: u64 = 1 << 61;

@@ -48,7 +48,7 @@ impl Partition {
     /// # Errors
     /// The first violation.
     pub fn measure(self, seed: u64) -> Result<Option<u64>, Violation> {
-        let mut world = World::with_profile(seed, profile(seed), TraceMode::Off);
+        let mut world = crate::declared::world(seed, profile(seed), TraceMode::Off);
         let mut rng = Rng::stream(seed, self.name());
         world.begin()?;
         world.advance_for(WARMUP_US + rng.below(SECOND_US))?;

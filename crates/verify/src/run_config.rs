@@ -75,7 +75,7 @@ impl RunConfig {
 
     /// Builds the simulation, ready to run.
     pub fn world(&self, trace: TraceMode) -> World {
-        let world = World::with_profile(self.seed, self.profile(), trace).with_self_test(self.self_test);
+        let world = crate::declared::world(self.seed, self.profile(), trace).with_self_test(self.self_test);
         match &self.only {
             Some(only) => world.with_faults(self.seed, only.clone()),
             None => world,

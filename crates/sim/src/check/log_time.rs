@@ -87,10 +87,7 @@ impl LogTime {
         match self.times.get(&last) {
             Some(entry_ms) if time_ms < *entry_ms => {
                 let what = format!("{node} reads at {time_ms} ms, and {last} was created at {entry_ms} ms");
-                Err(Violation::safety(
-                    "a read is not timestamped before the entries that it sees",
-                    what,
-                ))
+                Err(Violation::safety("a read is not timestamped before the entries that it sees", what))
             }
             Some(_) | None => Ok(()),
         }

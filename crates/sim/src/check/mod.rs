@@ -14,7 +14,6 @@ pub mod commit;
 mod damage;
 mod disk_full;
 pub mod election;
-pub mod jobs;
 pub mod linearizable;
 pub mod log_matching;
 pub mod log_time;
@@ -23,7 +22,6 @@ mod rejoin;
 pub(crate) mod replay;
 mod rounds;
 pub(crate) mod user_machine;
-pub(crate) mod versions;
 mod violation;
 
 use std::collections::BTreeSet;
@@ -42,7 +40,6 @@ use self::calm::Calm;
 use self::commit::Commits;
 use self::disk_full::DiskFullLeaders;
 use self::election::Elections;
-use self::jobs::Jobs;
 use self::linearizable::witness::Witness;
 use self::log_matching::{Logs, position};
 use self::log_time::LogTime;
@@ -50,7 +47,6 @@ use self::members::Members;
 use self::rejoin::Rejoins;
 use self::replay::Replay;
 use self::rounds::Rounds;
-use self::versions::Versions;
 
 pub use self::violation::{NodeView, Violation, ViolationKind};
 
@@ -69,8 +65,6 @@ pub struct Checks {
     rounds: Rounds,
     acknowledged: Acknowledged,
     pub(crate) replay: Replay,
-    pub(crate) versions: Versions,
-    pub(crate) jobs: Jobs,
     /// The votes (voter, term, candidate) that were safe when the voter decided on them: they did not conflict with data that the voter had lost.
     safe_votes: BTreeSet<(NodeId, Term, NodeId)>,
     rejoins: Rejoins,
@@ -369,7 +363,9 @@ impl Checks {
             Message::VoteRequest { .. } => {
                 self.elections.on_vote(envelope.from, envelope.term, envelope.from)
             }
-            Message::VoteResponse { granted: true, .. } => self.on_vote(envelope.from, envelope.term, envelope.to),
+            Message::VoteResponse { granted: true, .. } => {
+                self.on_vote(envelope.from, envelope.term, envelope.to)
+            }
             Message::VoteResponse { granted: false, .. }
             | Message::PreVoteRequest { .. }
             | Message::PreVoteResponse { .. }
@@ -462,7 +458,8 @@ mod tests {
     /// Rolls back a voter that had reached term 5, and lets it vote for both the loser and the winner of `term`.
     fn vote_twice_after_rollback(term: u64) -> Result<(), Violation> {
         let disk = SimDisk::new(Rng::new(1));
-        let (_, mut stored, entries) = storage::open(&disk, &[WINNER, LOSER, VOTER], 1 << 20, 1 << 16).unwrap();
+        let (_, mut stored, entries) =
+            storage::open(&disk, &[WINNER, LOSER, VOTER], 1 << 20, 1 << 16).unwrap();
         stored.hard_state.term = Term(5);
         let mut checks = Checks::default();
         checks.on_start(VOTER, &stored, &entries)?;

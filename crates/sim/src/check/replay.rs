@@ -16,6 +16,7 @@ use super::log_matching::last_index;
 use super::violation::Violation;
 use crate::rng::{HASH_START, hash_content};
 use crate::workload::combined::CombinedMachine;
+use crate::workload::extension::Extension;
 
 /// Records all applied entries of a run, and hashes of the nodes' states at selected log indexes. The final check replays the entries and compares the hashes.
 #[derive(Debug, Default)]
@@ -68,8 +69,12 @@ impl Replay {
     ///
     /// # Errors
     /// When a recorded state differs from the replayed state.
-    pub(crate) fn check_final(&self, limits: &SessionLimits) -> Result<(), Violation> {
-        let machine = CombinedMachine::new(NodeId::new(REPLAYING), None);
+    pub(crate) fn check_final(
+        &self,
+        limits: &SessionLimits,
+        extension: Option<&dyn Extension>,
+    ) -> Result<(), Violation> {
+        let machine = CombinedMachine::new(NodeId::new(REPLAYING), None, extension);
         let mut applier = Applier::new(machine, Level::MAX, limits.clone());
         let mut rest = self.entries.as_slice();
         for (index, observation) in &self.seen {

@@ -101,6 +101,9 @@ impl Rounds {
             "{leader} serves reads in {}; a quorum has confirmed round {confirmed}, which earlier reads have used; responses: {:?}",
             responses.term, responses.newest_round
         );
-        Err(Violation::safety("a read waits for a heartbeat round that a quorum of the current membership confirms", what))
+        Err(Violation::safety(
+            "a read waits for a heartbeat round that a quorum of the current membership confirms",
+            what,
+        ))
     }
 }

@@ -86,10 +86,8 @@ impl UserMachineCheck {
             let again = |user: &UserMachine| user.records_from(place).first().cloned();
             let expect = "every applied command is recorded";
             let again = [again(&alone).expect(expect), again(&restored).expect(expect)];
-            let rules = [
-                "replaying the log gives the same replies",
-                "replaying the log gives the same state",
-            ];
+            let rules =
+                ["replaying the log gives the same replies", "replaying the log gives the same state"];
             self.compare(rules, (&node, record), ("a replay of the log", &again[0]))?;
             let rules = ["a restored state machine behaves like the original"; 2];
             let who = format!("a machine restored after index {restored_at}");

@@ -4,17 +4,17 @@
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
-use quorate_machine::{Command, Expect, ProposeCommand, Reply, Trigger};
 use quorate_raft::types::{Index, NodeId};
 use quorate_replica::error::{ProposeError, WasApplied};
 use quorate_replica::request::{CommandEnvelope, CommandKind, PrincipalId, RequestId};
 use quorate_replica::session::KEY_DELAY_MS;
 use quorate_replica::state_machine::Codec;
 
-use crate::check::{Violation, jobs, versions};
+use crate::check::Violation;
 use crate::rng::Rng;
 use crate::runner::profile::SECOND_US;
 use crate::workload::combined::Combined;
+use crate::workload::extension::{Extension, Formats};
 use crate::workload::ledger::{Append, Appended, Ledger, SHARED};
 use crate::workload::request::{
     CLIENT_DELAY_US, ClientId, Request, RequestKind, RequestName, Response, ResponseKind,
@@ -29,11 +29,9 @@ pub struct Client {
     id: ClientId,
     rng: Rng,
     activity: Activity,
+    formats: Formats,
     /// Whether the client uses a session, or a key for each command.
     uses_session: bool,
-    /// Each client appends values to its own list in the test state machine. If this flag is true, each such write also carries a command for the
-    /// declared machine `lifecycle`.
-    moves_machine: bool,
     operation: u64,
     /// How many times the client has sent its current operation.
     attempts: u32,
@@ -58,14 +56,6 @@ pub struct Client {
     value_last: u64,
     /// How many values the client has sent to the shared list.
     shared_len: u64,
-    /// The last revision that this client has seen of the `lifecycle` instance that all clients share.
-    shared_revision: u64,
-    /// The random generator for the client's commands that test the versioning of machine definitions (`check/versions.rs`).
-    versions: Rng,
-    /// The random generator for the client's job commands (`check/jobs.rs`).
-    jobs: Rng,
-    /// The newest acknowledged version of the declared machine `versioned`, as of the start of the client's current operation.
-    version_floor: u64,
     /// Generates the client's commands for the user's state machine, if the run has one.
     user_commands: Option<CommandGenerator>,
     /// The number of the client's last operation. The client stops when that operation completes.
@@ -97,13 +87,13 @@ impl Client {
     /// Creates a simulated client that has not sent any request yet.
     pub fn new(seed: u64, id: ClientId) -> Client {
         let mut rng = Rng::stream(seed, &format!("client {}", id.0));
-        let (uses_session, moves_machine) = (rng.chance(700), rng.chance(400));
+        let uses_session = rng.chance(700);
         Client {
             id,
             rng,
             activity: Activity::Idle,
             uses_session,
-            moves_machine,
+            formats: Formats::default(),
             operation: 0,
             attempts: 0,
             began_us: 0,
@@ -117,10 +107,6 @@ impl Client {
             acknowledged: Vec::new(),
             value_last: 0,
             shared_len: 0,
-            shared_revision: 0,
-            versions: Rng::stream(seed, &format!("versions of client {}", id.0)),
-            jobs: Rng::stream(seed, &format!("jobs of client {}", id.0)),
-            version_floor: 0,
             user_commands: None,
             operation_final: None,
         }
@@ -130,6 +116,12 @@ impl Client {
     pub(crate) fn add_user_commands(&mut self, seed: u64, factory: &UserFactory) {
         let rng = Rng::stream(seed, &format!("wishes of client {}", self.id.0));
         self.user_commands = Some(CommandGenerator { factory: factory.clone(), rng });
+    }
+
+    /// Introduces this client to the extension of the run.
+    pub(crate) fn add_extension(&mut self, extension: &mut dyn Extension) {
+        extension.add_client(self.id, &mut self.rng);
+        self.formats = extension.formats();
     }
 
     /// Schedules the client's first operation.
@@ -158,7 +150,7 @@ impl Client {
                 "{} waits for operation {}, sent {times} times: {}",
                 self.label(),
                 self.operation,
-                self.activity.describe()
+                self.activity.describe(self.formats)
             )
         })
     }
@@ -230,14 +222,18 @@ impl Client {
         let body = match self.resend.take() {
             Some(resend) => resend.body,
             None => {
-                let builtin = if self.rng.chance(200) { self.next_shared(env) } else { self.next_own(env) };
+                let builtin = self.next_append(env);
                 let user = self.user_commands.as_mut().map(CommandGenerator::next_command);
                 let mut body = Vec::new();
                 Combined { builtin, user }.encode(&mut body);
                 body.into()
             }
         };
-        env.recorder.on_append(self.id, &appends(&body));
+        let append = appends(&body);
+        env.recorder.on_append(self.id, &append);
+        if let (Some(extension), Some(command)) = (&mut env.extension, &append.command) {
+            extension.on_call(self.id, command, &mut env.recorder.history);
+        }
         let request_id = if self.uses_session {
             let sequence = self.sequence;
             self.sequence += 1;
@@ -250,80 +246,19 @@ impl Client {
         CommandEnvelope { request_id: Some(request_id), body, ..CommandEnvelope::default() }
     }
 
-    /// Builds the client's next write. The write appends a value to the client's own list in the test state machine. It may also carry a command for
-    /// the declared machine `lifecycle` or `jobs`.
-    fn next_own(&mut self, env: &Env) -> Append {
-        self.value_last += 1;
-        let command = if self.moves_machine {
-            Some(self.machine_command())
+    /// Builds the next write: a value for the client's own list, or for the list that all clients share.
+    fn next_append(&mut self, env: &mut Env) -> Append {
+        let mut append = if self.rng.chance(200) {
+            self.shared_len += 1;
+            Append { client: SHARED, value: u64::from(self.id.0) << 32 | self.shared_len, command: None }
         } else {
-            // Send job commands only if `max_pending_bytes` is large enough for the command that defines the machine `jobs`.
-            let fits = env.profile.limits.max_pending_bytes > DEFINITION_BYTES;
-            fits.then(|| jobs::next_command(&mut self.jobs, env.checks.jobs.newest()))
+            self.value_last += 1;
+            Append { client: self.id.0, value: self.value_last, command: None }
         };
-        Append { client: self.id.0, value: self.value_last, command }
-    }
-
-    /// Builds the client's next shared write, which has two parts:
-    /// - A value to append to the list that all clients share.
-    /// - A command for a declared machine: usually a random, often invalid event for the shared `lifecycle` instance.
-    fn next_shared(&mut self, env: &Env) -> Append {
-        self.shared_len += 1;
-        let value = u64::from(self.id.0) << 32 | self.shared_len;
-        // Use the machine `versioned` only if `max_pending_bytes` is large enough for the command that defines it.
-        if env.profile.limits.max_pending_bytes > DEFINITION_BYTES && self.versions.chance(300) {
-            return Append { client: SHARED, value, command: Some(self.next_versioned(env)) };
+        if let Some(extension) = &mut env.extension {
+            append.command = extension.command(self.id, &append, &env.profile.limits, &mut self.rng);
         }
-        let (machine, id) = ("lifecycle".to_string(), "shared".to_string());
-        let command = if self.shared_revision == 0 {
-            Command::Create { machine, id, context: None }
-        } else {
-            let event = *self.rng.pick(&["start", "stop", "reset"]).expect("three events");
-            let revision = self.rng.chance(300).then_some(self.shared_revision);
-            let expect = Expect { revision, state: None };
-            Command::Propose(ProposeCommand {
-                machine,
-                id,
-                trigger: Trigger::Event(event.into()),
-                data: None,
-                expect,
-                roles: None,
-            })
-        };
-        Append { client: SHARED, value, command: Some(command) }
-    }
-
-    /// A command that defines the next version of the machine `versioned`, or creates an instance of that machine.
-    fn next_versioned(&mut self, env: &Env) -> Command {
-        self.version_floor = env.checks.versions.newest();
-        if self.version_floor == 0 || self.versions.chance(400) {
-            return versions::define(self.version_floor + 1);
-        }
-        let id = format!("{} number {}", self.label(), self.shared_len).replace(' ', "-");
-        Command::Create { machine: versions::VERSIONED.into(), id, context: None }
-    }
-
-    /// Builds the next command for the client's own instance of the machine `lifecycle`. The first command creates the instance;
-    /// later commands cycle through `start`, `stop` and `reset`. The machine rejects an event that is duplicated or out of order.
-    fn machine_command(&self) -> Command {
-        let (machine, id) = ("lifecycle".to_string(), self.label());
-        if self.value_last == 1 {
-            return Command::Create { machine, id, context: None };
-        }
-        let event = match self.value_last % 3 {
-            2 => "start",
-            0 => "stop",
-            _ => "reset",
-        };
-        let expect = Expect { revision: Some(self.value_last - 1), state: None };
-        Command::Propose(ProposeCommand {
-            machine,
-            id,
-            trigger: Trigger::Event(event.into()),
-            data: None,
-            expect,
-            roles: None,
-        })
+        append
     }
 
     /// Sends the client's current operation to a random node. In 5% of the calls, also sends a duplicate request.
@@ -345,7 +280,7 @@ impl Client {
         for _ in 0..copies {
             let node: NodeId = *self.rng.pick(&asked).expect("a cluster has members");
             env.log_client(self.id, || {
-                format!("-> {node} operation {} {}", name.operation, self.activity.describe())
+                format!("-> {node} operation {} {}", name.operation, self.activity.describe(self.formats))
             });
             let request = Box::new(Request { name, kind: kind.clone() });
             env.after(CLIENT_DELAY_US, Event::Request { node, request });
@@ -362,7 +297,7 @@ impl Client {
     /// When the response breaks a safety rule.
     pub fn on_response(&mut self, env: &mut Env, response: Response) -> Result<(), Violation> {
         env.log_client(self.id, || {
-            format!("<- operation {} {}", response.request.operation, response.kind.describe())
+            format!("<- operation {} {}", response.request.operation, response.kind.describe(self.formats))
         });
         let operation = response.request.operation;
         let is_open = operation == self.operation && self.activity != Activity::Idle;
@@ -398,7 +333,7 @@ impl Client {
         is_open: bool,
     ) -> Result<(), Violation> {
         if let Some(first) = self.replies.get(&operation).filter(|first| **first != reply) {
-            let (first, later) = (describe(first), describe(&reply));
+            let (first, later) = (describe(first, self.formats), describe(&reply, self.formats));
             let what = format!("operation {operation} of {}: first {first}; later {later}", self.label());
             return Err(Violation::safety("a retried request gets the same reply", what));
         }
@@ -414,18 +349,19 @@ impl Client {
             if let (Some(user_check), Some(reply)) = (&env.user_check, user) {
                 user_check.on_acknowledged(&self.label(), appended.entry.index, &reply)?;
             }
-            if let (Some(command), Some(reply)) = (&append.command, &appended.reply)
-                && is_versioned(command)
+            let is_own = append.client != SHARED;
+            if is_own && appended.position + 1 != append.value
+                || append.command.is_some() != appended.reply.is_some()
             {
-                env.checks.versions.on_reply(self.version_floor, reply)?;
-            } else if append.client == SHARED {
-                self.shared_revision = shared_revision(&appended).unwrap_or(self.shared_revision);
-            } else if appended.position + 1 == append.value && has_expected_revision(&append, &appended) {
-                self.acknowledged.push(append.value);
-            } else {
                 return self.broken("the writes of a client are applied in order", operation);
             }
+            if is_own {
+                self.acknowledged.push(append.value);
+            }
             env.recorder.on_appended(self.id, &appended);
+            if let (Some(extension), Some(reply)) = (&mut env.extension, &appended.reply) {
+                extension.on_reply(self.id, &append, reply, &mut env.recorder.history)?;
+            }
             env.checks.linearizable.on_acknowledged(appended.entry.index);
         }
         self.replies.insert(operation, reply);
@@ -433,6 +369,7 @@ impl Client {
         Ok(())
     }
 
+    #[expect(clippy::wildcard_enum_match_arm, reason = "any other error is a violation")]
     fn on_error(&mut self, env: &mut Env, error: &ProposeError) -> Result<(), Violation> {
         match error {
             ProposeError::NoLeader { .. }
@@ -452,10 +389,7 @@ impl Client {
                 self.on_forgotten(env);
                 Ok(())
             }
-            _ => self.broken(
-                "a valid request is never rejected permanently",
-                self.operation,
-            ),
+            _ => self.broken("a valid request is never rejected permanently", self.operation),
         }
     }
 
@@ -535,7 +469,6 @@ impl Client {
         for value in state.list(self.id.0) {
             *counts.entry(*value).or_default() += 1;
         }
-        let len = u64::try_from(counts.len()).expect("a list in memory has fewer than 2^64 values");
         let wrong = |rule, value| {
             Err(Violation::safety(rule, format!("value {value} of {} on {node}", self.label())))
         };
@@ -548,22 +481,15 @@ impl Client {
         if let Some(value) = self.acknowledged.iter().find(|value| !counts.contains_key(value)) {
             return wrong("no acknowledged write is lost", *value);
         }
-        if self.moves_machine && len > 0 {
-            let instance = state.registry().instance("lifecycle", &self.label());
-            if !instance.is_ok_and(|instance| instance.revision == len) {
-                return wrong("a declared machine makes one transition per write", len);
-            }
-        }
         match counts.last_key_value() {
-            Some((value, _)) if *value > self.value_last => {
-                wrong("only proposed values are applied", *value)
-            }
+            Some((value, _)) if *value > self.value_last => wrong("only proposed values are applied", *value),
             Some(_) | None => Ok(()),
         }
     }
 
     fn broken(&self, rule: &'static str, operation: u64) -> Result<(), Violation> {
-        let what = format!("operation {operation} of {}: {}", self.label(), self.activity.describe());
+        let what =
+            format!("operation {operation} of {}: {}", self.label(), self.activity.describe(self.formats));
         Err(Violation::safety(rule, what))
     }
 
@@ -592,13 +518,13 @@ impl Client {
 }
 
 impl Activity {
-    fn describe(&self) -> String {
+    fn describe(&self, formats: Formats) -> String {
         match self {
             Activity::Idle => "idle".into(),
             Activity::Proposing(envelope) => {
                 let id = format!("{:?}", envelope.request_id);
                 match sent(envelope) {
-                    Some(append) => format!("{} as {id}", append.describe()),
+                    Some(append) => format!("{} as {id}", append.describe(formats)),
                     None => format!("open session {id}"),
                 }
             }
@@ -611,19 +537,20 @@ impl Activity {
 }
 
 impl ResponseKind {
-    fn describe(&self) -> String {
+    fn describe(&self, formats: Formats) -> String {
         match self {
             ResponseKind::Refused => "refused".into(),
             ResponseKind::Proposed(Err(error)) => format!("refused: {error}"),
-            ResponseKind::Proposed(Ok(reply)) => describe(reply),
+            ResponseKind::Proposed(Ok(reply)) => describe(reply, formats),
             ResponseKind::Read { saw, list_len } => format!("{list_len} values, as of {saw}"),
         }
     }
 }
 
 /// Formats the reply to a command as text.
-fn describe(reply: &Bytes) -> String {
-    Combined::<Appended>::decode(reply).map_or_else(|_| "done".into(), |combined| combined.builtin.describe())
+fn describe(reply: &Bytes, formats: Formats) -> String {
+    Combined::<Appended>::decode(reply)
+        .map_or_else(|_| "done".into(), |combined| combined.builtin.describe(formats))
 }
 
 /// The `Append` inside a command; `None` if the command opens a session.
@@ -634,41 +561,6 @@ fn sent(command: &CommandEnvelope) -> Option<Append> {
 fn appends(body: &Bytes) -> Append {
     Combined::decode(body).expect("clients send what they encoded").builtin
 }
-
-/// Whether `command` defines the declared machine `versioned` or creates an instance of it.
-fn is_versioned(command: &Command) -> bool {
-    !jobs::is_job(command)
-        && (matches!(command, Command::Define { .. })
-            || matches!(command, Command::Create { machine, .. } if machine == versions::VERSIONED))
-}
-
-/// Extracts from a reply the revision of the `lifecycle` instance that all clients share; `None` if the reply has no revision.
-fn shared_revision(appended: &Appended) -> Option<u64> {
-    let reply = appended.reply.as_ref()?;
-    if let Reply::Created(created) = reply {
-        Some(created.revision)
-    } else if let Reply::Committed(committed) = reply {
-        Some(committed.revision)
-    } else if let Reply::Rejected(rejected) = reply {
-        rejected.instance.as_ref().map(|at| at.revision)
-    } else {
-        None
-    }
-}
-
-/// Whether the reply shows the expected revision of the client's own `lifecycle` instance. A mismatch means a lost or duplicated write.
-fn has_expected_revision(append: &Append, appended: &Appended) -> bool {
-    match (&append.command, &appended.reply) {
-        (None, None) => true,
-        (Some(command), Some(_)) if jobs::is_job(command) => true,
-        (Some(Command::Create { .. }), Some(Reply::Created(created))) => created.revision == append.value,
-        (Some(Command::Propose(_)), Some(Reply::Committed(committed))) => committed.revision == append.value,
-        (_, _) => false,
-    }
-}
-
-/// An upper bound on the size of a proposal that defines a machine, in bytes.
-const DEFINITION_BYTES: usize = 4096;
 
 const MAX_TIMEOUT_DOUBLINGS: u32 = 10;
 

@@ -6,6 +6,7 @@ use bytes::Bytes;
 use quorate_raft::types::NodeId;
 use quorate_replica::state_machine::{Codec, Context, DecodeError, Snapshot, StateMachine};
 
+use crate::workload::extension::Extension;
 use crate::workload::ledger::{Append, Appended, Ledger};
 use crate::workload::user_machine::{UserFactory, UserMachine};
 
@@ -35,9 +36,13 @@ pub(crate) struct Combined<T: Codec> {
 
 impl CombinedMachine {
     /// The state machine of a node that has applied nothing yet.
-    pub(crate) fn new(node: NodeId, factory: Option<&UserFactory>) -> CombinedMachine {
+    pub(crate) fn new(
+        node: NodeId,
+        factory: Option<&UserFactory>,
+        extension: Option<&dyn Extension>,
+    ) -> CombinedMachine {
         let user = factory.map(|factory| UserMachine::new(factory.clone(), node.to_string()));
-        CombinedMachine { ledger: Ledger::default(), user }
+        CombinedMachine { ledger: Ledger::new(extension.map(Extension::new_machine)), user }
     }
 
     pub(crate) fn ledger(&self) -> &Ledger {

@@ -1,45 +1,38 @@
 //! The state machine of the simulated workload. Each client appends unique values to a list, so a lost, repeated or invented write is
-//! visible in the list. Some clients also send an event to a declared machine with each value; that machine rejects duplicate or early
-//! events. Every apply updates a running hash, by which the nodes are compared at equal indexes.
+//! visible in the list. Every apply updates a running hash, by which the nodes are compared at equal indexes.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 
 use bytes::Bytes;
-use quorate_machine::{Command, Limits, Registry, Reply, Trigger};
 use quorate_raft::types::{EntryId, Index};
 use quorate_replica::state_machine::{Codec, Context, DecodeError, Snapshot, StateMachine};
 
-use crate::check::jobs::{Observed, is_job};
-use crate::check::versions::VERSIONED;
 use crate::rng::{HASH_START, hash_bytes, hash_word};
+use crate::workload::extension::{ExtensionMachine, Formats};
 
-/// The built-in test state machine: a list of values for each client, declared machines, and timers.
-#[derive(Clone, Debug)]
+/// The built-in test state machine: a list of values for each client, timers, and the state of the extension.
+#[derive(Debug)]
 pub struct Ledger {
     lists: BTreeMap<u32, Vec<u64>>,
-    registry: Registry,
+    extension: Option<Box<dyn ExtensionMachine>>,
     /// The pending timers, as pairs: the due time in milliseconds, and the `value` of the `Append` command that set the timer.
     timers: BTreeSet<(u64, u64)>,
     last: EntryId,
     fingerprint: u64,
     /// The log index and the hash of the state after each applied command, for the comparison between nodes.
     fingerprints: Vec<(Index, u64)>,
-    /// A record of each job command and timeout, for the comparison with the model in `check/jobs.rs`.
-    observed: Vec<Observed>,
-    /// A reused buffer in which replies are encoded before they are hashed.
-    scratch: Vec<u8>,
 }
 
-/// A command that appends a value to a client's list. It may also carry a command for a declared machine.
+/// A command that appends a value to a client's list. It may also carry a command for the extension.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Append {
     /// The client that owns the list, or `SHARED`.
     pub client: u32,
     /// A value that this client appends once only.
     pub value: u64,
-    /// An optional command for a declared machine. It is applied in the same step that adds `value` to the client's list.
-    pub command: Option<Command>,
+    /// An encoded command for the extension. It is applied in the same step that adds `value` to the client's list.
+    pub command: Option<Bytes>,
 }
 
 /// The reply to an `Append`: the log entry, and the position of the value in the list.
@@ -49,35 +42,30 @@ pub struct Appended {
     pub entry: EntryId,
     /// The position of the value in the list, from 0.
     pub position: u64,
-    /// The reply of the declared machine, if `Append::command` was set.
-    pub reply: Option<Reply>,
+    /// The encoded reply of the extension, if `Append::command` was set.
+    pub reply: Option<Bytes>,
 }
 
-impl Default for Ledger {
-    fn default() -> Ledger {
+impl Ledger {
+    pub(crate) fn new(extension: Option<Box<dyn ExtensionMachine>>) -> Ledger {
         Ledger {
             lists: BTreeMap::new(),
-            // The event feed is so small that old events are evicted in most runs.
-            registry: Registry::with_limits(Limits { max_feed_bytes: 20_000, ..Limits::default() }),
+            extension,
             timers: BTreeSet::new(),
             last: EntryId::ZERO,
             fingerprint: HASH_START,
             fingerprints: Vec::new(),
-            observed: Vec::new(),
-            scratch: Vec::new(),
         }
     }
-}
 
-impl Ledger {
     /// The values of a client in the order in which they were appended.
     pub fn list(&self, client: u32) -> &[u64] {
         self.lists.get(&client).map_or(&[], Vec::as_slice)
     }
 
-    /// The declared machines.
-    pub fn registry(&self) -> &Registry {
-        &self.registry
+    /// The state of the extension, if the run has one.
+    pub fn extension(&self) -> Option<&dyn ExtensionMachine> {
+        self.extension.as_deref()
     }
 
     /// When the earliest timer is due, in milliseconds since 1970.
@@ -93,17 +81,6 @@ impl Ledger {
     /// The running hash of all applied commands.
     pub fn fingerprint(&self) -> u64 {
         self.fingerprint
-    }
-
-    /// The number of records that `observed_from(0)` returns. The simulator keeps them to check the test state machine `jobs`: one for each job
-    /// command, and one for each log entry that fired timeouts.
-    pub fn observed_len(&self) -> usize {
-        self.observed.len()
-    }
-
-    /// The commands and timeouts recorded for the check of the test state machine `jobs`, without the first `from` records.
-    pub fn observed_from(&self, from: usize) -> &[Observed] {
-        self.observed.get(from..).unwrap_or(&[])
     }
 
     /// Sets a timer for some of the appended values. The hash of `value` decides whether a timer is set, and with which delay.
@@ -147,23 +124,13 @@ impl StateMachine for Ledger {
         let list = self.lists.entry(command.client).or_default();
         let position = list.len() as u64;
         list.push(command.value);
-        // Simulated upgrades do not affect declared machines: their commands are always applied at the highest feature level.
-        let newest = context.clone().with_level(self.registry.max_feature_level());
-        let job = command.command.as_ref().filter(|command| is_job(command)).cloned();
-        let reply = command.command.map(|command| self.registry.apply(&newest, command));
-        if let (Some(job), Some(reply)) = (job, &reply) {
-            let asked = Some((job, reply.clone()));
-            self.observed.push(Observed::new(
-                context.entry.index,
-                context.timestamp_ms,
-                asked,
-                &self.registry,
-            ));
-        }
+        let reply = self
+            .extension
+            .as_mut()
+            .zip(command.command)
+            .map(|(machine, command)| machine.apply(context, &command));
         if let Some(reply) = &reply {
-            self.scratch.clear();
-            reply.encode(&mut self.scratch);
-            self.fingerprint = hash_bytes(self.fingerprint, &self.scratch);
+            self.fingerprint = hash_bytes(self.fingerprint, reply);
         }
         self.set_timer(context.timestamp_ms, command.value);
         self.fingerprints.push((context.entry.index, self.fingerprint));
@@ -171,25 +138,20 @@ impl StateMachine for Ledger {
     }
 
     fn wake_at_ms(&self) -> Option<u64> {
-        [self.next_timer_ms(), self.registry.wake_at_ms()].into_iter().flatten().min()
+        [self.next_timer_ms(), self.extension().and_then(ExtensionMachine::wake_at_ms)]
+            .into_iter()
+            .flatten()
+            .min()
     }
 
     /// Fires one timer in each call. Several due timers need several calls.
     fn wake(&mut self, context: &Context) {
         assert!(context.entry.index > self.last.index, "timers fire in the order of the log");
         self.last = context.entry;
-        if self.registry.wake_at_ms().is_some_and(|at_ms| at_ms <= context.timestamp_ms) {
-            self.registry.wake(context);
-            self.observed.push(Observed::new(
-                context.entry.index,
-                context.timestamp_ms,
-                None,
-                &self.registry,
-            ));
-            let count = self.registry.count(VERSIONED).map(|count| count.states);
-            let states = count.into_iter().flatten().map(|(_, instances)| instances);
-            let words =
-                [context.entry.index.0, self.registry.wake_at_ms().unwrap_or(0)].into_iter().chain(states);
+        if let Some(machine) = &mut self.extension
+            && machine.wake_at_ms().is_some_and(|at_ms| at_ms <= context.timestamp_ms)
+        {
+            let words = std::iter::once(context.entry.index.0).chain(machine.wake(context));
             self.fingerprint = words.fold(self.fingerprint, hash_word);
             self.fingerprints.push((context.entry.index, self.fingerprint));
             return;
@@ -202,7 +164,8 @@ impl StateMachine for Ledger {
     }
 
     fn snapshot(&self, level: u16) -> Snapshot {
-        let (lists, registry) = (self.lists.clone(), self.registry.snapshot(level));
+        let (lists, extension) =
+            (self.lists.clone(), self.extension().map(|machine| machine.snapshot(level)));
         let timers = self.timers.clone();
         let (last, fingerprint) = (self.last, self.fingerprint);
         Box::new(move |out| {
@@ -225,12 +188,12 @@ impl StateMachine for Ledger {
                     out.write_all(&block)?;
                 }
             }
-            registry(out)
+            extension.map_or(Ok(()), |write| write(out))
         })
     }
 
     fn restore(&mut self, source: &mut dyn io::Read) -> io::Result<()> {
-        *self = Ledger::default();
+        *self = Ledger::new(self.extension.take());
         self.last = EntryId::new(word(source)?, word(source)?);
         self.fingerprint = word(source)?;
         for _ in 0..word(source)? {
@@ -250,7 +213,7 @@ impl StateMachine for Ledger {
             }
             left -= len as u64;
         }
-        self.registry.restore(source)
+        self.extension.as_mut().map_or(Ok(()), |machine| machine.restore(source))
     }
 }
 
@@ -266,42 +229,22 @@ fn client(source: &mut dyn io::Read) -> io::Result<u32> {
 
 impl Append {
     /// Describes this command for the trace. For example, `append c1:4` means that client 1 appends the value 4 to a list.
-    ///
-    /// The text also shows `self.command` if it is a `Create`, a `Propose`, or a command for the test machine `jobs`.
-    pub fn describe(&self) -> String {
+    pub(crate) fn describe(&self, formats: Formats) -> String {
         let value = match self.client {
             SHARED => format!("append c{}:{} to the shared list", self.value >> 32, self.value & 0xffff_ffff),
             client => format!("append c{client}:{}", self.value),
         };
         let Some(command) = &self.command else { return value };
-        if let Command::Create { id, .. } = command {
-            format!("{value}, create {id}")
-        } else if let Command::Propose(proposal) = command {
-            let (Trigger::Event(trigger) | Trigger::State(trigger) | Trigger::Force(trigger)) =
-                &proposal.trigger;
-            format!("{value}, {trigger} {}", proposal.id)
-        } else if is_job(command) {
-            format!("{value}, {command:?}")
-        } else {
-            value
-        }
+        format!("{value}, {}", (formats.command)(command))
     }
 }
 
 impl Appended {
-    /// Formats this reply for the trace. The text shows the log entry and the position of the appended value in its list. It also shows the result
-    /// from the declared machine, if that result is a creation, a transition or a rejection.
-    pub fn describe(&self) -> String {
-        let place = format!("entry {}, place {}", self.entry, self.position);
-        if let Some(Reply::Created(created)) = &self.reply {
-            format!("{place}, created in {}", created.state)
-        } else if let Some(Reply::Committed(moved)) = &self.reply {
-            format!("{place}, moved to {}", moved.to)
-        } else if let Some(Reply::Rejected(rejected)) = &self.reply {
-            format!("{place}, rejected: {:?}", rejected.reason.code())
-        } else {
-            place
-        }
+    /// Describes this reply for the trace.
+    pub(crate) fn describe(&self, formats: Formats) -> String {
+        let position = format!("entry {}, position {}", self.entry, self.position);
+        let Some(reply) = &self.reply else { return position };
+        format!("{position}, {}", (formats.reply)(reply))
     }
 }
 
@@ -310,14 +253,14 @@ impl Codec for Append {
         out.extend_from_slice(&u64::from(self.client).to_le_bytes());
         out.extend_from_slice(&self.value.to_le_bytes());
         if let Some(command) = &self.command {
-            command.encode(out);
+            out.extend_from_slice(command);
         }
     }
 
     fn decode(bytes: &Bytes) -> Result<Append, DecodeError> {
         let ([client, value], rest) = words(bytes)?;
         let client = u32::try_from(client).map_err(|_| DecodeError::new("a client is below 2^32"))?;
-        let command = if rest.is_empty() { None } else { Some(Command::decode(&rest)?) };
+        let command = (!rest.is_empty()).then_some(rest);
         Ok(Append { client, value, command })
     }
 }
@@ -328,13 +271,13 @@ impl Codec for Appended {
             out.extend_from_slice(&word.to_le_bytes());
         }
         if let Some(reply) = &self.reply {
-            reply.encode(out);
+            out.extend_from_slice(reply);
         }
     }
 
     fn decode(bytes: &Bytes) -> Result<Appended, DecodeError> {
         let ([term, index, position], rest) = words(bytes)?;
-        let reply = if rest.is_empty() { None } else { Some(Reply::decode(&rest)?) };
+        let reply = (!rest.is_empty()).then_some(rest);
         Ok(Appended { entry: EntryId::new(term, index), position, reply })
     }
 }
@@ -342,7 +285,7 @@ impl Codec for Appended {
 /// Reads `N` values of type `u64` from the front of `bytes`. Returns them and the remaining bytes.
 fn words<const N: usize>(bytes: &Bytes) -> Result<([u64; N], Bytes), DecodeError> {
     if bytes.len() < 8 * N {
-        return Err(DecodeError::new(format!("{} bytes where at least {} belong", bytes.len(), 8 * N)));
+        return Err(DecodeError::new(format!("found {} bytes, expected at least {}", bytes.len(), 8 * N)));
     }
     let mut words = [0; N];
     for (word, chunk) in words.iter_mut().zip(bytes.chunks_exact(8)) {

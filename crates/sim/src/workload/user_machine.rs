@@ -123,8 +123,10 @@ impl UserMachine {
         let ApplyResult { reply, wake_at_ms, snapshot, state, broken } = result.unwrap_or_else(|panic| {
             let shown = self.factory.show(command);
             let message = format::panic(panic.as_ref());
-            let text =
-                format!("{message}\n  in the state machine of {}, at {}, applying {shown}", self.place, context.entry);
+            let text = format!(
+                "{message}\n  in the state machine of {}, at {}, applying {shown}",
+                self.place, context.entry
+            );
             resume_unwind(Box::new(text))
         });
         (self.snapshot, self.wake_at_ms) = (Some(snapshot), wake_at_ms);

@@ -10,6 +10,7 @@ use crate::faults::wipes::Wipes;
 use crate::node::connections::Duplicates;
 use crate::rng::{HASH_START, Rng, hash_word};
 use crate::runner::profile::Profile;
+use crate::workload::extension::Extension;
 use crate::workload::recorder::Recorder;
 use crate::workload::request::ClientId;
 use crate::world::event::Event;
@@ -46,6 +47,8 @@ pub struct Env {
     pub checks: Checks,
     /// The recorded replies and states of the user's state machine, if the run has one.
     pub(crate) user_check: Option<UserMachineCheck>,
+    /// The additional workload, if the run has one.
+    pub(crate) extension: Option<Box<dyn Extension>>,
     /// The history of the clients' calls and responses.
     pub recorder: Recorder,
     /// The text trace of the run.
@@ -84,6 +87,7 @@ impl Env {
             duplicates: Duplicates::default(),
             checks: Checks::default(),
             user_check: None,
+            extension: None,
             recorder: Recorder::default(),
             nodes: voters.clone(),
             impersonated: None,

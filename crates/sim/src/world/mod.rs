@@ -27,6 +27,7 @@ use crate::rng::{Rng, hash_word};
 use crate::runner::coverage;
 use crate::runner::profile::{Profile, SECOND_US};
 use crate::workload::client::Client;
+use crate::workload::extension::Extension;
 use crate::workload::ledger::Ledger;
 use crate::workload::request::{ClientId, PROBES};
 use crate::workload::user_machine::UserFactory;
@@ -161,6 +162,16 @@ impl World {
     #[must_use]
     pub fn with_faults(mut self, seed: u64, only: BTreeSet<u64>) -> World {
         self.faults = FaultInjector::new(seed, Some(only));
+        self
+    }
+
+    /// Adds a further workload to all nodes and clients.
+    #[must_use]
+    pub fn with_extension(mut self, mut extension: impl Extension + 'static) -> World {
+        for client in &mut self.clients {
+            client.add_extension(&mut extension);
+        }
+        self.env.extension = Some(Box::new(extension));
         self
     }
 
@@ -458,12 +469,17 @@ impl World {
             for client in &self.clients {
                 client.check_final(*node, state)?;
             }
+            if let (Some(extension), Some(machine)) = (&self.env.extension, state.extension()) {
+                for client in 1..=self.env.profile.clients {
+                    extension.check_final(ClientId(client), state.list(client).len() as u64, machine)?;
+                }
+            }
         }
         for node in &healed {
             let applier = self.members[node].applier().expect("a converged node runs");
             self.env.checks.replay.on_state(*node, "finished the run", applier)?;
         }
-        self.env.checks.replay.check_final(&self.env.profile.limits.tables)?;
+        self.env.checks.replay.check_final(&self.env.profile.limits.tables, self.env.extension.as_deref())?;
         let state = healed.iter().find_map(|node| self.members[node].state()).expect("a converged node runs");
         if let Some(user_check) = &mut self.env.user_check {
             user_check.check_final()?;

@@ -37,9 +37,15 @@ fn random_runs_pass_and_inject_faults() {
     }
     assert!(sum.acknowledged > 1_000 && sum.reads > 100, "the clients get responses: {sum:?}");
     assert!(sum.shortest_seconds() >= 60, "faults last at least a minute: {sum:?}");
-    for fault in
-        ["power loss of all", "kill", "partition", "pause", "disk stall", "message lost", "message duplicated"]
-    {
+    for fault in [
+        "power loss of all",
+        "kill",
+        "partition",
+        "pause",
+        "disk stall",
+        "message lost",
+        "message duplicated",
+    ] {
         assert!(sum.counters.get(fault).is_some_and(|count| *count > 0), "{fault} never happened");
     }
 }

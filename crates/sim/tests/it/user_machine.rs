@@ -231,7 +231,7 @@ fn a_lossy_codec_is_caught() {
 #[test]
 fn a_panic_names_the_node_and_the_command() {
     let failure = check(Bug::Panics, 10, "panic: the jar is full");
-    assert!(failure.message.contains("the machine of n"), "the node is named: {failure}");
+    assert!(failure.message.contains("the state machine of n"), "the node is named: {failure}");
     assert!(failure.message.contains("applying Put { coins: "), "so is the command: {failure}");
 }
 
@@ -266,8 +266,7 @@ fn a_failure_names_the_seed_first_and_last_and_how_to_repeat_it() {
 #[test]
 fn an_unreproducible_failure_is_reported_as_such() {
     let failure = check(Bug::NondeterministicReply, 11, "same reply");
-    let record =
-        failure.to_string().contains("the failure is not reproducible");
+    let record = failure.to_string().contains("the failure is not reproducible");
     assert_eq!(record, !failure.repeats, "{failure}");
 }
 

@@ -49,7 +49,9 @@ pub(crate) fn run(args: &Args) -> anyhow::Result<ExitCode> {
     let elapsed_ms = super::stopwatch();
     let directory = args.corpus.clone().unwrap_or_else(corpus::default_directory);
     let mut entries = Vec::new();
-    if !args.no_corpus {
+    // A self-test must not end up among the real failures.
+    let uses_corpus = !args.no_corpus && (args.config.self_test.is_none() || args.corpus.is_some());
+    if uses_corpus {
         entries = corpus::read(&directory).context("cannot read the corpus")?;
         println!("corpus: {} runs in {}", entries.len(), directory.display());
     }
@@ -90,14 +92,12 @@ pub(crate) fn run(args: &Args) -> anyhow::Result<ExitCode> {
     if let Some(entry) = entry(number) {
         println!("this run is in the corpus: {}", entry.path.display());
         println!("analysis: {}", if entry.analysis.is_empty() { "none yet" } else { &entry.analysis });
-    } else if args.no_corpus {
-        println!("not saved: --no-corpus");
-    } else if config.self_test.is_some() && args.corpus.is_none() {
-        println!("not saved: the failure is a self-test");
+    } else if !uses_corpus {
+        println!("not saved: {}", if args.no_corpus { "--no-corpus" } else { "the failure is a self-test" });
     } else {
         match save(&directory, &config, &outcome) {
             Ok(path) => {
-                println!("saved to {}; the tests fail until it passes and has an analysis", path.display())
+                println!("saved to {}; CI fails until it passes and has an analysis", path.display())
             }
             Err(error) => println!("not saved: {}: {error}", directory.display()),
         }

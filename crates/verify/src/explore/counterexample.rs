@@ -47,7 +47,9 @@ fn describe(model: &Model, action: Action) -> (String, usize) {
             let meta = &model.tables().snapshot(snapshot).meta;
             (format!("n{} gets a snapshot up to {}, of term {}", node + 1, meta.last, meta.term.0), node)
         }
-        Action::Transfer(node, to) => (format!("n{} is asked to transfer leadership to n{}", node + 1, to + 1), node),
+        Action::Transfer(node, to) => {
+            (format!("n{} is asked to transfer leadership to n{}", node + 1, to + 1), node)
+        }
         Action::Change(node, request) => (format!("n{} is asked for {request}", node + 1), node),
     }
 }

@@ -49,10 +49,7 @@ impl Disk {
         }
         if let Some(first) = entries.first() {
             self.entries.retain(|entry| entry.id.index < first.id.index);
-            assert!(
-                self.last().index.next() == first.id.index,
-                "a write leaves no gap in the log"
-            );
+            assert!(self.last().index.next() == first.id.index, "a write leaves no gap in the log");
             self.entries.extend(entries);
         }
     }

@@ -23,8 +23,7 @@ impl<T> Interner<T> {
         if let Some(number) = self.numbers.get(key) {
             return *number;
         }
-        let number =
-            u32::try_from(self.items.len()).expect("fewer than 2^32 values are interned");
+        let number = u32::try_from(self.items.len()).expect("fewer than 2^32 values are interned");
         self.numbers.insert(key.into(), number);
         self.items.push(make());
         self.fingerprints.push(fingerprint(key));

@@ -173,7 +173,8 @@ impl Model {
 
     /// Checks and records the snapshot that `node` has just taken. From now on any node may receive it.
     fn note_snapshot(&mut self, state: &mut State, node: usize) -> Result<(), Violation> {
-        let taken = self.tables.local(state.nodes[node]).snapshot().expect("the snapshot was just taken").clone();
+        let taken =
+            self.tables.local(state.nodes[node]).snapshot().expect("the snapshot was just taken").clone();
         let covered = self.tables.list_number(&taken.covered);
         rules::check_snapshot(&self.tables, state, node, covered)?;
         let number = self.tables.snapshot_number(&taken);

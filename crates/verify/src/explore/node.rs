@@ -66,7 +66,8 @@ impl ModelNode {
             local.handle(event, &mut output);
             (local, output)
         };
-        catch_unwind(AssertUnwindSafe(handle)).map_err(|panic| quorate_sim::world::format::panic(panic.as_ref()))
+        catch_unwind(AssertUnwindSafe(handle))
+            .map_err(|panic| quorate_sim::world::format::panic(panic.as_ref()))
     }
 
     fn handle(&mut self, event: &Event, output: &mut Output) {

@@ -1,9 +1,10 @@
-//! The regression corpus: every run passes and has an analysis, and invalid files give helpful errors.
+//! The regression corpus: every entry has an analysis, and invalid files give helpful errors.
+//!
+//! The runs themselves need an optimized build, so CI executes them with `quorate-verify sweep`.
 
 use std::path::Path;
 
-use quorate_sim::runner::outcome::{RunOutcome, run_to_end};
-use quorate_sim::world::trace::TraceMode;
+use quorate_sim::runner::outcome::RunOutcome;
 use quorate_verify::corpus::{self, CorpusEntry};
 use quorate_verify::run_config::RunConfig;
 
@@ -21,13 +22,11 @@ fn assert_rejected(text: &str, expected: &str) {
 }
 
 #[test]
-fn every_corpus_run_passes_and_has_an_analysis() {
+fn every_corpus_entry_has_an_analysis() {
     let entries = corpus::read(&corpus::default_directory()).unwrap();
     assert!(!entries.is_empty());
     for entry in entries {
         entry.require_analysis().unwrap();
-        let outcome = run_to_end(&mut entry.config.world(TraceMode::Off));
-        assert_eq!(outcome.exit_code(), 0, "{}: {}", entry.path.display(), outcome.describe());
     }
 }
 

@@ -4,6 +4,7 @@ mod bugs;
 mod cli;
 mod corpus;
 mod damage;
+mod declared;
 mod explore;
 mod failover;
 mod run_config;

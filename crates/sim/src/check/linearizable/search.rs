@@ -334,7 +334,8 @@ struct Pending {
 impl Pending {
     fn new(completed: &[&Operation]) -> Pending {
         let mut by_completion: Vec<usize> = (0..completed.len()).collect();
-        by_completion.sort_by_key(|place| completed[*place].completion.as_ref().map(|completed| completed.at));
+        by_completion
+            .sort_by_key(|place| completed[*place].completion.as_ref().map(|completed| completed.at));
         let mut rank = vec![0; completed.len()];
         for (place, operation) in by_completion.iter().enumerate() {
             rank[*operation] = place;

@@ -73,8 +73,6 @@ pub(crate) struct Process {
     applier_is_busy: bool,
     /// The state machine records a hash of its state after each command. This field counts the hashes already compared with those of other nodes.
     pub(crate) fingerprints_seen: usize,
-    /// How many of the state machine's job records have been compared with the model in `check/jobs.rs`.
-    pub(crate) observed_seen: usize,
     /// How many results of the user's state machine have been compared with those on other nodes.
     records_seen: usize,
     pub(crate) snapshots: SnapshotWork,
@@ -183,7 +181,7 @@ impl Process {
             disk,
             identity,
             applier: Applier::new(
-                CombinedMachine::new(node, factory),
+                CombinedMachine::new(node, factory, env.extension.as_deref()),
                 max_level,
                 env.profile.limits.tables.clone(),
             ),
@@ -199,7 +197,6 @@ impl Process {
             to_apply: VecDeque::new(),
             applier_is_busy: false,
             fingerprints_seen: 0,
-            observed_seen: 0,
             records_seen: 0,
             snapshots: SnapshotWork::default(),
             requests: BTreeMap::new(),
@@ -586,10 +583,9 @@ impl Process {
             env.checks.on_state(node, *index, *fingerprint)?;
         }
         self.fingerprints_seen = state.fingerprints_len();
-        for observed in state.observed_from(self.observed_seen) {
-            env.checks.jobs.on_applied(observed)?;
+        if let (Some(extension), Some(machine)) = (&mut env.extension, state.extension()) {
+            extension.on_applied(machine)?;
         }
-        self.observed_seen = state.observed_len();
         self.compare_user_machine(env)?;
         for response in applied.responses {
             self.respond(env, response.ticket, ResponseKind::Proposed(response.outcome));

@@ -59,7 +59,6 @@ impl Process {
         env.checks.replay.on_state(self.pid.node, when, &self.applier)?;
         let state = self.applier.state().ledger();
         self.fingerprints_seen = state.fingerprints_len();
-        self.observed_seen = state.observed_len();
         if state.last() == EntryId::ZERO {
             return Ok(());
         }

@@ -7,12 +7,12 @@ use quorate_machine::{
 };
 use quorate_raft::types::Index;
 
-use super::violation::Violation;
-use crate::rng::Rng;
+use quorate_sim::check::Violation;
+use quorate_sim::rng::Rng;
 
 /// One instance of the declared machine `jobs`.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub(crate) struct Job {
+pub(super) struct Job {
     id: String,
     version: u64,
     state: String,
@@ -25,8 +25,8 @@ pub(crate) struct Job {
 
 /// The record of an applied job command or timer entry, with the reply and the jobs afterwards.
 #[derive(Clone, Debug)]
-pub struct Observed {
-    pub(crate) index: Index,
+pub(super) struct Observed {
+    pub(super) index: Index,
     now_ms: u64,
     command: Option<(Command, Reply)>,
     jobs: Vec<Job>,
@@ -40,7 +40,7 @@ pub struct Observed {
 type FeedLine = (Place, String);
 
 impl Observed {
-    pub(crate) fn new(
+    pub(super) fn new(
         index: Index,
         now_ms: u64,
         command: Option<(Command, Reply)>,
@@ -81,7 +81,7 @@ impl Observed {
 
 /// A simple reference model of the declared machine `jobs`.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct Jobs {
+pub(super) struct Jobs {
     through: Index,
     /// The newest defined version of the declared machine `jobs`; 0 if none is defined.
     newest: u64,
@@ -95,7 +95,7 @@ pub(crate) struct Jobs {
 
 impl Jobs {
     /// The newest defined version of the declared machine `jobs`; 0 if none is defined.
-    pub(crate) fn newest(&self) -> u64 {
+    pub(super) fn newest(&self) -> u64 {
         self.newest
     }
 
@@ -103,7 +103,7 @@ impl Jobs {
     ///
     /// # Errors
     /// When the response, the jobs or the events differ from those of the model.
-    pub(crate) fn on_applied(&mut self, observed: &Observed) -> Result<(), Violation> {
+    pub(super) fn on_applied(&mut self, observed: &Observed) -> Result<(), Violation> {
         if observed.index <= self.through {
             return self.check_feed(observed);
         }
@@ -402,7 +402,7 @@ fn first(version: u64) -> &'static str {
 /// The job states that exist in both versions of the machine `jobs`.
 const STATES: [&str; 3] = ["Running", "Failed", "Done"];
 
-fn reply_text(reply: &Reply) -> String {
+pub(super) fn reply_text(reply: &Reply) -> String {
     match reply {
         Reply::Defined(_) => "defined".to_owned(),
         Reply::Created(_) => "created".to_owned(),
@@ -421,7 +421,7 @@ fn reply_text(reply: &Reply) -> String {
 }
 
 /// Whether a command belongs to the simulator's test machine `jobs`.
-pub(crate) fn is_job(command: &Command) -> bool {
+pub(super) fn is_job(command: &Command) -> bool {
     let machine = match command {
         Command::Define { canonical_json, .. } => return canonical_json.contains(r#""machine":"jobs""#),
         Command::Transact(_) => return true,
@@ -439,7 +439,7 @@ pub(crate) fn is_job(command: &Command) -> bool {
 }
 
 /// The next command of a client.
-pub(crate) fn next_command(rng: &mut Rng, newest: u64) -> Command {
+pub(super) fn next_command(rng: &mut Rng, newest: u64) -> Command {
     if newest == 0 || (newest == 1 && rng.chance(20)) {
         return define(newest + 1);
     }

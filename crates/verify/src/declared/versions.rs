@@ -2,18 +2,18 @@
 
 use quorate_machine::{Command, DefineOutcome, Format, Reply, parse};
 
-use super::violation::Violation;
+use quorate_sim::check::Violation;
 
 /// The check that new instances of the declared machine `versioned` never use an outdated version of its definition.
 #[derive(Debug, Default)]
-pub(crate) struct Versions {
+pub(super) struct Versions {
     /// The newest version of the machine `versioned` whose definition was acknowledged to a client.
     newest: u64,
 }
 
 impl Versions {
     /// The newest version of the machine `versioned` whose definition was acknowledged to a client; 0 if there is none.
-    pub(crate) fn newest(&self) -> u64 {
+    pub(super) fn newest(&self) -> u64 {
         self.newest
     }
 
@@ -21,7 +21,7 @@ impl Versions {
     ///
     /// # Errors
     /// When an instance was created in a version below `floor`, or a valid definition was refused.
-    pub(crate) fn on_reply(&mut self, floor: u64, reply: &Reply) -> Result<(), Violation> {
+    pub(super) fn on_reply(&mut self, floor: u64, reply: &Reply) -> Result<(), Violation> {
         if let Reply::Defined(defined) = reply {
             let outcome = &defined.outcome;
             if matches!(outcome, DefineOutcome::New | DefineOutcome::Unchanged) {
@@ -44,7 +44,7 @@ impl Versions {
 }
 
 /// Builds the command that defines `version` of the machine `versioned`. Its instances reach their final state by timeouts alone.
-pub(crate) fn define(version: u64) -> Command {
+pub(super) fn define(version: u64) -> Command {
     let text = format!(
         r#"
         format = 1
@@ -67,4 +67,4 @@ pub(crate) fn define(version: u64) -> Command {
 }
 
 /// The name of the declared machine of which clients define many versions.
-pub(crate) const VERSIONED: &str = "versioned";
+pub(super) const VERSIONED: &str = "versioned";

@@ -1,0 +1,69 @@
+//! The node side of the workload: a registry of declared machines that records what the model check needs.
+
+use std::cell::RefCell;
+use std::io;
+
+use bytes::Bytes;
+use quorate_machine::{Command, Limits, Registry, Reply};
+use quorate_replica::state_machine::{Codec, Context, Snapshot, StateMachine};
+use quorate_sim::workload::extension::ExtensionMachine;
+
+use super::jobs::{Observed, is_job};
+use super::versions::VERSIONED;
+
+#[derive(Debug)]
+pub(super) struct ObservedRegistry {
+    pub(super) registry: Registry,
+    /// The job commands and timeouts that have not been compared with the model yet.
+    pub(super) observed: RefCell<Vec<Observed>>,
+}
+
+impl ObservedRegistry {
+    pub(super) fn new() -> ObservedRegistry {
+        // The feed is so small that most runs evict events.
+        let registry = Registry::with_limits(Limits { max_feed_bytes: 20_000, ..Limits::default() });
+        ObservedRegistry { registry, observed: RefCell::default() }
+    }
+
+    fn observe(&mut self, context: &Context, command: Option<(Command, Reply)>) {
+        let observed = Observed::new(context.entry.index, context.timestamp_ms, command, &self.registry);
+        self.observed.get_mut().push(observed);
+    }
+}
+
+impl ExtensionMachine for ObservedRegistry {
+    fn apply(&mut self, context: &Context, command: &Bytes) -> Bytes {
+        let command = super::decode::<Command>(command);
+        let job = is_job(&command).then(|| command.clone());
+        // The simulated upgrades are those of the ledger, and do not affect declared machines.
+        let newest = context.clone().with_level(self.registry.max_feature_level());
+        let reply = self.registry.apply(&newest, command);
+        let mut encoded = Vec::new();
+        reply.encode(&mut encoded);
+        if let Some(job) = job {
+            self.observe(context, Some((job, reply)));
+        }
+        encoded.into()
+    }
+
+    fn wake_at_ms(&self) -> Option<u64> {
+        self.registry.wake_at_ms()
+    }
+
+    fn wake(&mut self, context: &Context) -> Vec<u64> {
+        self.registry.wake(context);
+        self.observe(context, None);
+        let states = self.registry.count(VERSIONED).into_iter().flat_map(|count| count.states);
+        let next_ms = self.registry.wake_at_ms().unwrap_or(0);
+        std::iter::once(next_ms).chain(states.map(|(_, instances)| instances)).collect()
+    }
+
+    fn snapshot(&self, level: u16) -> Snapshot {
+        self.registry.snapshot(level)
+    }
+
+    fn restore(&mut self, source: &mut dyn io::Read) -> io::Result<()> {
+        *self = ObservedRegistry::new();
+        self.registry.restore(source)
+    }
+}

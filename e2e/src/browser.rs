@@ -10,7 +10,7 @@ use anyhow::{Context, Result, bail, ensure};
 use base64::prelude::{BASE64_STANDARD, Engine as _};
 use serde_json::{Value, json};
 
-use crate::BOUND;
+use crate::TIMEOUT;
 use crate::fault::process::signal;
 
 /// A browser with one page.
@@ -101,10 +101,10 @@ impl Browser {
     /// Waits until an expression in the page is true, and returns its value.
     ///
     /// # Errors
-    /// If the expression is not true within [`BOUND`]. The error has the text of the page.
+    /// If the expression is not true within [`TIMEOUT`]. The error has the text of the page.
     pub fn wait(&mut self, expression: &str) -> Result<Value> {
         let begin = Instant::now();
-        while begin.elapsed() < BOUND {
+        while begin.elapsed() < TIMEOUT {
             // While a page loads, it may have no elements yet.
             let value = self.value(expression).unwrap_or_default();
             if !matches!(value, Value::Null | Value::Bool(false)) && value != "" {

@@ -11,41 +11,42 @@ use anyhow::{Context, Result, bail, ensure};
 use crate::fault::clock::Clocks;
 use crate::fault::net::Net;
 use crate::fault::proxy::Mesh;
-use crate::ports::free_addresses;
-use crate::{BOUND, cli, http_get, http_ok, quorate};
+use crate::{TIMEOUT, cli, free_address, http, quorate};
 
-/// Options of a cluster.
-pub struct Options {
+/// How to start a [`Cluster`].
+pub struct ClusterOptions {
     /// The number of nodes.
     pub size: usize,
     /// The number of nodes that may join later. With `Network::Net` their namespaces are created at the start.
     pub joiners: usize,
     /// The network between the nodes.
     pub network: Network,
-    /// Further sections for the settings of each node.
+    /// TOML appended to each node's settings file.
     pub settings: &'static str,
+    /// Extra environment variables for each node.
+    pub env: Vec<(String, String)>,
     /// Data directories for some nodes; the others get temporary directories.
     pub data_dirs: BTreeMap<usize, PathBuf>,
     /// Fake wall clocks for the nodes; `None` for the system clock.
     pub clocks: Option<Clocks>,
 }
 
-impl Default for Options {
-    /// Three nodes on loopback, with smaller log segments than in a real cluster, because each node preallocates a segment at its start.
-    fn default() -> Options {
+impl Default for ClusterOptions {
+    /// Three nodes on loopback. Log segments are small, because each node preallocates one.
+    fn default() -> ClusterOptions {
         let network = Network::Loopback;
-        Options {
+        ClusterOptions {
             size: 3,
             joiners: 0,
             network,
             settings: SMALL_SEGMENTS,
+            env: Vec::new(),
             data_dirs: BTreeMap::new(),
             clocks: None,
         }
     }
 }
 
-/// The default settings of a test node: log segments of only 4 MiB.
 const SMALL_SEGMENTS: &str = "[limits]\nsegment_bytes = \"4MiB\"\n";
 
 /// The network between the nodes of a cluster.
@@ -59,10 +60,11 @@ pub enum Network {
     Net,
 }
 
-/// `quorate server` processes of one cluster. Nodes are counted from 0, their ids from 1.
+/// The `quorate server` processes of one cluster. Methods take a node's index, which is its id
+/// minus one.
 pub struct Cluster {
     dir: tempfile::TempDir,
-    options: Options,
+    options: ClusterOptions,
     mesh: Option<Mesh>,
     net: Option<Net>,
     /// Peer and API address of each node, node 1 first.
@@ -74,26 +76,19 @@ pub struct Cluster {
 
 impl Cluster {
     /// Starts `size` nodes and waits until each is ready.
-    ///
-    /// # Errors
-    /// If a node does not start; its log is printed.
     pub fn start(size: usize) -> Result<Cluster> {
-        Cluster::start_with(Options { size, ..Options::default() })
+        Cluster::start_with(ClusterOptions { size, ..ClusterOptions::default() })
     }
 
     /// Starts a cluster with these options and waits until each node is ready.
-    ///
-    /// # Errors
-    /// If a node does not start; its log is printed.
-    pub fn start_with(options: Options) -> Result<Cluster> {
+    pub fn start_with(options: ClusterOptions) -> Result<Cluster> {
         let size = options.size;
         let net =
             (options.network == Network::Net).then(|| Net::start(size + options.joiners)).transpose()?;
         let addresses: Vec<(String, String)> = if let Some(net) = &net {
             (0..size).map(|node| net.addresses(node)).collect()
         } else {
-            let free = free_addresses(size * 2)?;
-            free.chunks(2).map(|pair| (pair[0].clone(), pair[1].clone())).collect()
+            (0..size).map(|_| Ok((free_address()?, free_address()?))).collect::<Result<_>>()?
         };
         let peers: Vec<String> = addresses.iter().map(|(peer, _)| peer.clone()).collect();
         let mesh = (options.network == Network::Mesh).then(|| Mesh::start(&peers)).transpose()?;
@@ -109,7 +104,7 @@ impl Cluster {
         };
         for node in 0..size {
             cluster.write_config(node)?;
-            cluster.run(node)?;
+            cluster.start_node(node)?;
         }
         for node in 0..size {
             cluster.wait_ready(node)?;
@@ -138,7 +133,7 @@ impl Cluster {
             self.net.is_some(),
             self.options.settings
         );
-        std::fs::write(self.config(node), text)?;
+        std::fs::write(self.config_path(node), text)?;
         Ok(())
     }
 
@@ -148,32 +143,30 @@ impl Cluster {
         given.unwrap_or_else(|| self.dir.path().join(format!("n{}", node + 1)))
     }
 
-    fn config(&self, node: usize) -> PathBuf {
+    fn config_path(&self, node: usize) -> PathBuf {
         self.dir.path().join(format!("n{}.toml", node + 1))
     }
 
-    fn log(&self, node: usize) -> PathBuf {
+    fn log_path(&self, node: usize) -> PathBuf {
         self.dir.path().join(format!("n{}.log", node + 1))
     }
 
-    /// Starts a node that is not running. Its output is appended to that of its earlier runs.
-    ///
-    /// # Errors
-    /// If the process cannot be started.
-    pub fn run(&mut self, node: usize) -> Result<()> {
-        ensure!(self.processes[node].is_none(), "node {} runs already", node + 1);
-        let log = File::options().create(true).append(true).open(self.log(node))?;
+    /// Starts a stopped node. Its output is appended to its log.
+    pub fn start_node(&mut self, node: usize) -> Result<()> {
+        ensure!(self.processes[node].is_none(), "node {} is already running", node + 1);
+        let log = File::options().create(true).append(true).open(self.log_path(node))?;
         let program = quorate()?;
         let mut command = match &self.net {
             Some(net) => net.command(node, program),
             None => Command::new(program),
         };
         if let Some(clocks) = &self.options.clocks {
-            clocks.equip(node, &mut command)?;
+            clocks.configure(node, &mut command)?;
         }
         let child = command
             .args(["server", "--config"])
-            .arg(self.config(node))
+            .arg(self.config_path(node))
+            .envs(self.options.env.iter().cloned())
             .stdin(Stdio::null())
             .stdout(log.try_clone()?)
             .stderr(log)
@@ -182,223 +175,174 @@ impl Cluster {
         Ok(())
     }
 
-    /// Restarts a node with other settings, which replace [`Options::settings`], and waits until it is ready.
-    ///
-    /// # Errors
-    /// If the node does not shut down cleanly or does not start.
+    /// Restarts a node with other settings, which replace [`ClusterOptions::settings`], and waits until it is ready.
     pub fn reconfigure(&mut self, node: usize, settings: &'static str) -> Result<()> {
         self.stop(node)?;
         self.options.settings = settings;
         self.write_config(node)?;
-        self.run(node)?;
+        self.start_node(node)?;
         self.wait_ready(node)
     }
 
     /// Kills a node with SIGKILL.
-    ///
-    /// # Errors
-    /// If it does not run.
     pub fn kill(&mut self, node: usize) -> Result<()> {
         let mut child =
-            self.processes[node].take().with_context(|| format!("node {} does not run", node + 1))?;
+            self.processes[node].take().with_context(|| format!("node {} is not running", node + 1))?;
         child.kill()?;
         child.wait()?;
         Ok(())
     }
 
-    /// Stops a node with SIGTERM, and waits until it has ended.
-    ///
-    /// # Errors
-    /// If it does not end, or ends with an error.
+    /// Stops a node with SIGTERM, and waits for a clean exit.
     pub fn stop(&mut self, node: usize) -> Result<()> {
         crate::fault::process::signal(self.pid(node)?, "TERM")?;
-        let (status, log) = self.wait_end(node)?;
-        ensure!(status.success(), "node {} was asked to stop: {status}; its log:\n{log}", node + 1);
+        let (status, log) = self.wait_exit(node)?;
+        ensure!(status.success(), "node {} did not stop cleanly: {status}; its log:\n{log}", node + 1);
         Ok(())
     }
 
-    /// Starts another node, which joins through the API of `through`, and waits until it is ready. Returns its number, counted from 0.
-    ///
-    /// # Errors
-    /// If it does not start or does not get ready.
-    pub fn join(&mut self, through: usize) -> Result<usize> {
-        let node = self.begin_join(through)?;
+    /// Adds a node through the member `seed`, waits until it is ready, and returns its index.
+    pub fn join(&mut self, seed: usize) -> Result<usize> {
+        let node = self.start_join(seed)?;
         self.wait_ready(node)?;
         Ok(node)
     }
 
-    /// Starts a new node, which joins the cluster. `through` is the index of the existing node that receives the join request.
-    ///
-    /// # Errors
-    /// If the node cannot be started, or the network was not set up for another node.
-    pub fn begin_join(&mut self, through: usize) -> Result<usize> {
-        ensure!(self.options.network != Network::Mesh, "a mesh has no wires for a node that joins");
+    /// Like [`join`](Self::join), but does not wait.
+    pub fn start_join(&mut self, seed: usize) -> Result<usize> {
+        ensure!(self.options.network != Network::Mesh, "nodes cannot join a mesh");
         let node = self.addresses.len();
         let (peer, api) = if let Some(net) = &self.net {
-            ensure!(node < self.options.size + self.options.joiners, "the network has no room for it");
+            ensure!(node < self.options.size + self.options.joiners, "ClusterOptions::joiners is too small");
             net.addresses(node)
         } else {
-            let mut free = free_addresses(2)?.into_iter();
-            free.next().zip(free.next()).context("two addresses were asked for")?
+            (free_address()?, free_address()?)
         };
         let text = format!(
             "[node]\ndata_dir = \"{}\"\n\n[cluster]\njoin = \"{}\"\n\n[listen]\napi = \"{api}\"\npeer = \"{peer}\"\ninsecure = {}\n\n{}\n",
             self.data_dir(node).display(),
-            self.api(through),
+            self.api(seed),
             self.net.is_some(),
             self.options.settings
         );
         self.addresses.push((peer, api));
         self.processes.push(None);
-        std::fs::write(self.config(node), text)?;
-        self.run(node)?;
+        std::fs::write(self.config_path(node), text)?;
+        self.start_node(node)?;
         Ok(node)
     }
 
-    /// Removes a node from the cluster permanently. Its process continues.
-    ///
-    /// # Errors
-    /// If the cluster refuses.
+    /// Removes a node from the membership. Its process keeps running.
     pub fn remove(&mut self, node: usize) -> Result<()> {
-        let said = self.cli(&["cluster", "remove", &(node + 1).to_string()])?;
-        ensure!(said.status.success(), "node {} is not removed: {said:?}", node + 1);
+        let output = self.cli(&["cluster", "remove", &(node + 1).to_string()])?;
+        ensure!(output.status.success(), "node {} was not removed: {output:?}", node + 1);
         self.removed.insert(node);
         Ok(())
     }
 
-    /// The numbers (counted from 0) of all nodes that were not removed.
+    /// The indexes of all nodes that have not been removed.
     pub fn members(&self) -> Vec<usize> {
         (0..self.addresses.len()).filter(|node| !self.removed.contains(node)).collect()
     }
 
     /// Waits until a node reports that it is ready.
-    ///
-    /// # Errors
-    /// If it ends, or is not ready within [`BOUND`]; the error contains its log.
     pub fn wait_ready(&mut self, node: usize) -> Result<()> {
-        let begin = Instant::now();
+        let start = Instant::now();
         loop {
-            if http_ok(&self.addresses[node].1, "/readyz") {
+            if http::is_ok(&self.addresses[node].1, "/readyz") {
                 return Ok(());
             }
-            let ended = match &mut self.processes[node] {
+            let has_exited = match &mut self.processes[node] {
                 Some(child) => child.try_wait()?.is_some(),
                 None => true,
             };
-            if ended || begin.elapsed() > BOUND {
-                let log = std::fs::read_to_string(self.log(node)).unwrap_or_default();
-                bail!("node {} is not ready (ended: {ended}); its log:\n{log}", node + 1);
+            if has_exited || start.elapsed() > TIMEOUT {
+                let log = std::fs::read_to_string(self.log_path(node)).unwrap_or_default();
+                bail!("node {} is not ready (exited: {has_exited}); its log:\n{log}", node + 1);
             }
             std::thread::sleep(Duration::from_millis(20));
         }
     }
 
     /// The virtual network that connects the nodes. Each node runs in its own Linux network namespace.
-    ///
-    /// # Errors
-    /// If the cluster was started without a virtual network.
     pub fn net(&self) -> Result<&Net> {
         self.net.as_ref().context("this cluster has no namespaces")
     }
 
     /// The fake wall clocks of the nodes.
-    ///
-    /// # Errors
-    /// If the cluster uses the system clock.
     pub fn clocks(&self) -> Result<&Clocks> {
-        self.options.clocks.as_ref().context("this cluster has the clock of the system")
+        self.options.clocks.as_ref().context("this cluster uses the system clock")
     }
 
     /// The proxies between the nodes.
-    ///
-    /// # Errors
-    /// If the cluster was started without them.
     pub fn mesh(&self) -> Result<&Mesh> {
         self.mesh.as_ref().context("this cluster has no mesh")
     }
 
-    /// Ends all faults of the network between the nodes.
-    ///
-    /// # Errors
-    /// If a tool fails.
+    /// Clears all network faults.
     pub fn heal(&self) -> Result<()> {
         self.mesh.iter().for_each(Mesh::heal);
         self.net.iter().try_for_each(Net::heal)
     }
 
     /// The output (stdout and stderr) of a node so far.
-    ///
-    /// # Errors
-    /// If it was never started.
-    pub fn said(&self, node: usize) -> Result<String> {
-        Ok(std::fs::read_to_string(self.log(node))?)
+    pub fn log_text(&self, node: usize) -> Result<String> {
+        Ok(std::fs::read_to_string(self.log_path(node))?)
     }
 
     /// Waits until the log of a node contains this text.
-    ///
-    /// # Errors
-    /// If the text does not appear within [`BOUND`].
     pub fn wait_log(&self, node: usize, text: &str) -> Result<()> {
-        let begin = Instant::now();
-        while !std::fs::read_to_string(self.log(node))?.contains(text) {
-            ensure!(begin.elapsed() < BOUND, "node {} does not say: {text}", node + 1);
+        let start = Instant::now();
+        while !std::fs::read_to_string(self.log_path(node))?.contains(text) {
+            ensure!(start.elapsed() < TIMEOUT, "node {} did not log: {text}", node + 1);
             std::thread::sleep(Duration::from_millis(20));
         }
         Ok(())
     }
 
     /// The process id of a node.
-    ///
-    /// # Errors
-    /// If it does not run.
     pub fn pid(&self, node: usize) -> Result<u32> {
         let child =
-            self.processes[node].as_ref().with_context(|| format!("node {} does not run", node + 1))?;
+            self.processes[node].as_ref().with_context(|| format!("node {} is not running", node + 1))?;
         Ok(child.id())
     }
 
     /// Whether the process of a node was started, and the test has neither killed it nor waited for its exit.
-    pub fn runs(&self, node: usize) -> bool {
+    pub fn is_running(&self, node: usize) -> bool {
         self.processes[node].is_some()
     }
 
-    /// Waits until a node ends by itself. Returns its exit status and its log.
-    ///
-    /// # Errors
-    /// If it does not end within [`BOUND`].
-    pub fn wait_end(&mut self, node: usize) -> Result<(ExitStatus, String)> {
-        let begin = Instant::now();
+    /// Waits until a node exits on its own. Returns its exit status and log.
+    pub fn wait_exit(&mut self, node: usize) -> Result<(ExitStatus, String)> {
+        let start = Instant::now();
         let child =
-            self.processes[node].as_mut().with_context(|| format!("node {} does not run", node + 1))?;
+            self.processes[node].as_mut().with_context(|| format!("node {} is not running", node + 1))?;
         let status = loop {
             if let Some(status) = child.try_wait()? {
                 break status;
             }
-            ensure!(begin.elapsed() < BOUND, "node {} does not end", node + 1);
+            ensure!(start.elapsed() < TIMEOUT, "node {} did not exit", node + 1);
             std::thread::sleep(Duration::from_millis(10));
         };
         self.processes[node] = None;
-        Ok((status, std::fs::read_to_string(self.log(node))?))
+        Ok((status, std::fs::read_to_string(self.log_path(node))?))
     }
 
-    /// The leader that a node reports; `None` if the node knows no leader or does not answer.
+    /// The leader according to `node`, or `None` if it knows none or does not respond.
     pub fn leader_seen_by(&self, node: usize) -> Option<usize> {
         usize::try_from(self.metric(node, "quorate_leader").ok()?).ok()?.checked_sub(1)
     }
 
     /// Waits until a node reports a leader that `wanted` accepts.
-    ///
-    /// # Errors
-    /// If the node reports no such leader within [`BOUND`].
     pub fn wait_leader(&self, node: usize, wanted: impl Fn(usize) -> bool) -> Result<usize> {
-        let begin = Instant::now();
-        while begin.elapsed() < BOUND {
+        let start = Instant::now();
+        while start.elapsed() < TIMEOUT {
             if let Some(leader) = self.leader_seen_by(node).filter(|leader| wanted(*leader)) {
                 return Ok(leader);
             }
             std::thread::sleep(Duration::from_millis(20));
         }
-        bail!("node {} sees no such leader within {BOUND:?}", node + 1)
+        bail!("node {} saw no such leader within {TIMEOUT:?}", node + 1)
     }
 
     /// The number of nodes.
@@ -422,11 +366,8 @@ impl Cluster {
     }
 
     /// The value of a metric without labels.
-    ///
-    /// # Errors
-    /// If the node does not answer, or has no such metric.
     pub fn metric(&self, node: usize, name: &str) -> Result<u64> {
-        let text = http_get(&self.addresses[node].1, "/metrics")?;
+        let text = http::get(&self.addresses[node].1, "/metrics")?;
         let value = text.lines().find_map(|line| line.strip_prefix(name)?.strip_prefix(' '));
         Ok(value.with_context(|| format!("no metric {name}"))?.trim().parse()?)
     }
@@ -436,29 +377,23 @@ impl Cluster {
         (0..self.addresses.len()).map(|node| self.endpoint(node)).collect::<Vec<_>>().join(",")
     }
 
-    /// The number of the leader (counted from 0), as reported by a running node.
-    ///
-    /// # Errors
-    /// If there is no leader within [`BOUND`].
+    /// Waits until any node reports a leader, and returns the leader's index.
     pub fn leader(&self) -> Result<usize> {
-        let begin = Instant::now();
-        while begin.elapsed() < BOUND {
+        let start = Instant::now();
+        while start.elapsed() < TIMEOUT {
             let output = self.cli(&["-o", "json", "cluster", "status"])?;
             let status: serde_json::Value = serde_json::from_slice(&output.stdout).unwrap_or_default();
             let members = status["members"].as_array().cloned().unwrap_or_default();
             if let Some(leader) = members.iter().find(|member| member["role"] == "leader") {
-                let id = leader["id"].as_u64().context("a node's id")?;
+                let id = leader["id"].as_u64().context("no node id")?;
                 return Ok(usize::try_from(id)? - 1);
             }
             std::thread::sleep(Duration::from_millis(50));
         }
-        bail!("no node leads within {BOUND:?}")
+        bail!("no leader within {TIMEOUT:?}")
     }
 
     /// Runs the `quorate` CLI with the endpoints of this cluster.
-    ///
-    /// # Errors
-    /// If it cannot be started.
     pub fn cli(&self, args: &[&str]) -> Result<Output> {
         cli(&self.endpoints(), args)
     }
@@ -473,7 +408,7 @@ impl Drop for Cluster {
         }
         if std::thread::panicking() {
             for node in 0..self.addresses.len() {
-                let log = std::fs::read_to_string(self.log(node)).unwrap_or_default();
+                let log = std::fs::read_to_string(self.log_path(node)).unwrap_or_default();
                 eprintln!("--- log of node {} ---\n{log}", node + 1);
             }
         }

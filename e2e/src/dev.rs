@@ -19,17 +19,15 @@ pub struct Dev {
 }
 
 impl Dev {
-    /// Starts three nodes with their data in `dir`, and waits until they have a leader.
-    ///
-    /// # Errors
-    /// If `quorate dev` does not start.
-    pub fn start(dir: &Path, more: &[&str]) -> Result<Dev> {
+    /// Starts three nodes with their data in `dir`, and waits for a leader. `extra_args` are passed
+    /// to `quorate dev`.
+    pub fn start(dir: &Path, extra_args: &[&str]) -> Result<Dev> {
         let mut command = Command::new(quorate()?);
-        command.args(["dev", "--api-port", "0", "-o", "jsonl", "--data-dir"]).arg(dir).args(more);
+        command.args(["dev", "--api-port", "0", "-o", "jsonl", "--data-dir"]).arg(dir).args(extra_args);
         let mut child = command.stdin(Stdio::null()).stdout(Stdio::piped()).spawn()?;
         let mut line = String::new();
-        BufReader::new(child.stdout.take().context("it is piped")?).read_line(&mut line)?;
-        let nodes: Vec<Value> = serde_json::from_str(&line).context("dev does not start")?;
+        BufReader::new(child.stdout.take().context("no stdout")?).read_line(&mut line)?;
+        let nodes: Vec<Value> = serde_json::from_str(&line).context("quorate dev did not start")?;
         let text = |node: &Value, name: &str| node[name].as_str().map(str::to_owned);
         let endpoints = nodes.iter().filter_map(|node| text(node, "api")).collect::<Vec<_>>().join(",");
         let console = nodes.first().and_then(|node| text(node, "console")).context("no console")?;

@@ -1,22 +1,34 @@
-//! The harness for the end-to-end tests: runs `quorate` as real processes and injects faults.
+//! The harness for the end-to-end tests. It runs `quorate` as real processes and injects faults.
 //!
 //! [`Cluster`] runs `quorate server`, [`dev`] runs `quorate dev`, and [`fault`] breaks them.
+//! [`process`] runs third-party tools. Errors describe what failed, so tests can unwrap them.
 
 mod binary;
 pub mod browser;
 mod cluster;
 pub mod dev;
 pub mod fault;
-mod http;
+pub mod http;
 mod ports;
+pub mod process;
 
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
-pub(crate) use crate::binary::BUILT;
+use anyhow::{Result, ensure};
+
 pub use crate::binary::{cli, data, quorate};
-pub use crate::cluster::{Cluster, Network, Options};
-pub use crate::http::{http_answer, http_ask, http_get, http_ok};
-pub use crate::ports::free_addresses;
+pub use crate::cluster::{Cluster, ClusterOptions, Network};
+pub use crate::ports::free_address;
 
-/// The time limit of each wait in a test. It only ends tests that hang, and is long because some test machines are very slow.
-pub const BOUND: Duration = Duration::from_secs(180);
+/// The limit on every wait. It only ends tests that hang, so it is generous enough for slow hosts.
+pub const TIMEOUT: Duration = Duration::from_secs(180);
+
+/// Polls `condition` for at most [`TIMEOUT`]. `what` completes "timed out waiting until ...".
+pub fn wait_until(what: &str, mut condition: impl FnMut() -> bool) -> Result<()> {
+    let start = Instant::now();
+    while !condition() {
+        ensure!(start.elapsed() < TIMEOUT, "timed out waiting until {what}");
+        std::thread::sleep(Duration::from_millis(20));
+    }
+    Ok(())
+}

@@ -1,12 +1,12 @@
-//! Fake wall clocks for tests. Each node may have its own clock, and a test can make that clock jump while the node runs. The library `faketime`
-//! gives the fake time to the node's process. This module knows nothing of the monotonic clock, which stays correct.
+//! Per-node wall clocks that can jump while the node runs, using libfaketime. The monotonic clock
+//! is not affected.
 
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
 use anyhow::{Context, Result};
 
-/// The system library directories. In each of them, the search for libfaketime tries the subdirectories `*/faketime/` and `faketime/`.
+/// libfaketime is in `faketime/` or `*/faketime/` under one of these.
 const LIBRARIES: [&str; 3] = ["/usr/lib", "/usr/lib64", "/usr/local/lib"];
 
 /// Fake wall clocks for the nodes of a test cluster. A test can shift the clock of each node separately.
@@ -19,11 +19,8 @@ pub struct Clocks {
 
 impl Clocks {
     /// Finds the library libfaketime and creates fake clocks, which initially show the system time. Call this before the nodes are started.
-    ///
-    /// # Errors
-    /// If the library is not installed.
     pub fn find() -> Result<Clocks> {
-        let library = LIBRARIES.iter().map(Path::new).find_map(library_below);
+        let library = LIBRARIES.iter().map(Path::new).find_map(find_library);
         Ok(Clocks {
             library: library.context("libfaketime is not installed")?,
             offsets: tempfile::tempdir()?,
@@ -34,10 +31,7 @@ impl Clocks {
         self.offsets.path().join(format!("n{}", node + 1))
     }
 
-    /// Sets the clock of the node this many hours before or after the system clock.
-    ///
-    /// # Errors
-    /// If the file cannot be written.
+    /// Sets the offset of a node's clock from the system clock.
     pub fn set(&self, node: usize, hours: i32) -> Result<()> {
         // The file is replaced by a rename, so that libfaketime never reads a half-written file.
         let new = self.offsets.path().join("new");
@@ -46,7 +40,7 @@ impl Clocks {
     }
 
     /// Sets the environment of `command`, so that its process sees the fake clock of `node`.
-    pub(crate) fn equip(&self, node: usize, command: &mut Command) -> Result<()> {
+    pub(crate) fn configure(&self, node: usize, command: &mut Command) -> Result<()> {
         if !self.offset(node).exists() {
             self.set(node, 0)?;
         }
@@ -59,9 +53,10 @@ impl Clocks {
     }
 }
 
-fn library_below(directory: &Path) -> Option<PathBuf> {
-    let kinds = std::fs::read_dir(directory).ok()?.filter_map(Result::ok).map(|entry| entry.path());
-    let mut directories = kinds.chain([directory.to_owned()]).map(|kind| kind.join("faketime"));
+fn find_library(directory: &Path) -> Option<PathBuf> {
+    let subdirectories = std::fs::read_dir(directory).ok()?.filter_map(Result::ok).map(|entry| entry.path());
+    let mut directories =
+        subdirectories.chain([directory.to_owned()]).map(|subdirectory| subdirectory.join("faketime"));
     directories.find_map(|directory| {
         let library = directory.join("libfaketimeMT.so.1");
         library.exists().then_some(library)

@@ -1,5 +1,4 @@
-//! Small file systems for the data directories of test nodes. Each file system is in memory or on a loop device. On a loop device, a test can simulate a
-//! power loss. This module knows nothing of the stored files.
+//! Small file systems for data directories, which a test can fill up or cut off from power.
 
 use std::fs::File;
 use std::io::Write;
@@ -9,45 +8,39 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, ensure};
 
-use crate::BOUND;
+use crate::TIMEOUT;
 
 /// A small file system. Dropping it unmounts it; drop the processes that use it first.
-pub struct SmallDisk {
+pub struct TestDisk {
     /// The mount point.
     dir: tempfile::TempDir,
     /// The image file behind the loop device; `None` for a file system in memory.
     image: Option<tempfile::NamedTempFile>,
 }
 
-impl SmallDisk {
-    /// A file system of this many bytes in memory.
-    ///
-    /// # Errors
-    /// If this user may not mount a file system.
-    pub fn in_memory(bytes: u64) -> Result<SmallDisk> {
+impl TestDisk {
+    /// Mounts a tmpfs of this size. Requires root.
+    pub fn in_memory(bytes: u64) -> Result<TestDisk> {
         let dir = tempfile::tempdir()?;
         run(Command::new("mount")
             .args(["-t", "tmpfs", "-o", &format!("size={bytes}"), "quorate-e2e"])
             .arg(dir.path()))?;
-        Ok(SmallDisk { dir, image: None })
+        Ok(TestDisk { dir, image: None })
     }
 
-    /// A file system of this many bytes on its own device: ext4 on a loop device, which keeps unsynced data in memory.
-    ///
-    /// # Errors
-    /// If this user may not mount a file system.
-    pub fn on_device(bytes: u64) -> Result<SmallDisk> {
+    /// Mounts ext4 on a loop device of this size. Requires root.
+    pub fn on_device(bytes: u64) -> Result<TestDisk> {
         let (dir, image) = (tempfile::tempdir()?, tempfile::NamedTempFile::new()?);
         image.as_file().set_len(bytes)?;
         run(Command::new("mkfs.ext4").args(["-q", "-F", "-m", "0"]).arg(image.path()))?;
-        let disk = SmallDisk { dir, image: Some(image) };
+        let disk = TestDisk { dir, image: Some(image) };
         disk.mount_device()?;
         Ok(disk)
     }
 
     /// Mounts the image with a journal commit interval of 300 s, so that ext4 does not commit by itself during a test.
     fn mount_device(&self) -> Result<()> {
-        let image = self.image.as_ref().context("it has a device")?;
+        let image = self.image.as_ref().context("not on a loop device")?;
         run(Command::new("mount").args(["-o", "loop,commit=300"]).arg(image.path()).arg(self.dir.path()))
     }
 
@@ -59,11 +52,8 @@ impl SmallDisk {
     /// Simulates a power failure: no more data reaches the device, and unsynced data is lost. First pause the processes that
     /// use the file system ([`crate::fault::process::pause`]). Otherwise a concurrent fsync could report success for lost data, which
     /// no process would see in a real power failure.
-    ///
-    /// # Errors
-    /// If the file system is in memory.
     pub fn power_off(&self) -> Result<()> {
-        ensure!(self.image.is_some(), "memory has no power to lose");
+        ensure!(self.image.is_some(), "a tmpfs cannot lose power");
         // Shut ext4 down without flushing its journal (ioctl `EXT4_IOC_SHUTDOWN`). Python makes the call, because safe Rust
         // and standard tools cannot.
         const SHUTDOWN: &str = "import fcntl, os, struct, sys\n\
@@ -71,30 +61,23 @@ impl SmallDisk {
         run(Command::new("python3").args(["-c", SHUTDOWN]).arg(self.dir.path()))
     }
 
-    /// Ends a simulated power failure: mounts the device again, with only the data that had reached it. The caller must
-    /// first end all processes that use the file system.
-    ///
-    /// # Errors
-    /// If a process uses the file system.
+    /// Remounts the device, with only the data that had reached it. No process may be using it.
     pub fn power_on(&self) -> Result<()> {
         run(Command::new("umount").arg(self.dir.path()))?;
-        let image = self.image.as_ref().context("it has a device")?;
+        let image = self.image.as_ref().context("not on a loop device")?;
         // Waits until the loop device is released: the mount namespace of another test may still hold a copy of the old mount.
-        let begin = Instant::now();
+        let start = Instant::now();
         loop {
             let output = Command::new("losetup").arg("-j").arg(image.path()).output().context("losetup")?;
             if output.stdout.is_empty() {
                 return self.mount_device();
             }
-            ensure!(begin.elapsed() < BOUND, "the device stays in use: {output:?}");
+            ensure!(start.elapsed() < TIMEOUT, "the device is still in use: {output:?}");
             std::thread::sleep(Duration::from_millis(20));
         }
     }
 
-    /// Fills all free space with a file that [`SmallDisk::free`] removes. A further call fills space that has become free since.
-    ///
-    /// # Errors
-    /// If the file cannot be created.
+    /// Fills all free space. Calling it again also takes space that was freed in between.
     pub fn fill(&self) -> Result<()> {
         let mut filler = File::options().create(true).append(true).open(self.filler())?;
         let zeros = vec![0; 4096];
@@ -112,10 +95,7 @@ impl SmallDisk {
         }
     }
 
-    /// Frees the space that `fill` took.
-    ///
-    /// # Errors
-    /// If the disk was not filled.
+    /// Undoes [`fill`](Self::fill).
     pub fn free(&self) -> Result<()> {
         Ok(std::fs::remove_file(self.filler())?)
     }
@@ -125,7 +105,7 @@ impl SmallDisk {
     }
 }
 
-impl Drop for SmallDisk {
+impl Drop for TestDisk {
     fn drop(&mut self) {
         // A lazy unmount, because a dying process may still use the file system. The loop device disappears with its last user.
         let mut umount = Command::new("umount");
@@ -135,7 +115,7 @@ impl Drop for SmallDisk {
 
 fn run(command: &mut Command) -> Result<()> {
     let output = command.stdin(Stdio::null()).output().with_context(|| format!("{command:?}"))?;
-    let said = String::from_utf8_lossy(&output.stderr);
-    ensure!(output.status.success(), "{command:?}: {}", said.trim());
+    let stderr = String::from_utf8_lossy(&output.stderr);
+    ensure!(output.status.success(), "{command:?}: {}", stderr.trim());
     Ok(())
 }

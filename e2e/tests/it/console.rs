@@ -40,7 +40,7 @@ type = "final"
 
 /// Runs a command, which must succeed.
 fn run(dev: &Dev, args: &[&str]) -> String {
-    let output = cli(&dev.endpoints, args).expect("it runs");
+    let output = cli(&dev.endpoints, args).unwrap();
     assert!(output.status.success(), "{args:?}: {}", String::from_utf8_lossy(&output.stderr));
     String::from_utf8_lossy(&output.stdout).into_owned()
 }
@@ -48,7 +48,7 @@ fn run(dev: &Dev, args: &[&str]) -> String {
 /// Defines the machine `order` and creates some orders in each state.
 fn make_orders(dev: &Dev, dir: &Path) {
     let (definition, rows) = (dir.join("order.toml"), dir.join("orders.jsonl"));
-    std::fs::write(&definition, ORDER).expect("it can be written");
+    std::fs::write(&definition, ORDER).unwrap();
     let mut text = String::new();
     for id in 1_000..1_090 {
         let events = [&["pay", "ship"][..], &["pay"], &["pay", "refund"]][id % 7 % 3];
@@ -57,11 +57,11 @@ fn make_orders(dev: &Dev, dir: &Path) {
             if *event == "pay" {
                 row["data"] = json!({"amount": 30});
             }
-            writeln!(text, "{row}").expect("a string takes all");
+            writeln!(text, "{row}").unwrap();
         }
     }
-    std::fs::write(&rows, text).expect("it can be written");
-    let [definition, rows] = [&definition, &rows].map(|path| path.to_str().expect("it is text"));
+    std::fs::write(&rows, text).unwrap();
+    let [definition, rows] = [&definition, &rows].map(|path| path.to_str().unwrap());
     run(dev, &["apply", definition]);
     run(dev, &["import", "--machine", "order", rows]);
     for order in ["order/1090", "order/1091", "order/1092"] {
@@ -72,7 +72,7 @@ fn make_orders(dev: &Dev, dir: &Path) {
 /// The directory for screenshots, if `E2E_PICTURES` is set.
 fn pictures() -> Option<PathBuf> {
     let directory = PathBuf::from(std::env::var_os("E2E_PICTURES")?);
-    std::fs::create_dir_all(&directory).expect("the directory for the pictures");
+    std::fs::create_dir_all(&directory).unwrap();
     Some(directory)
 }
 
@@ -80,7 +80,7 @@ fn pictures() -> Option<PathBuf> {
 fn picture(browser: &mut Browser, view: &str) {
     for (width, height) in [(1_440, 900), (360, 740)] {
         for scheme in ["light", "dark"] {
-            browser.colours(scheme).expect("colours");
+            browser.colours(scheme).unwrap();
             take(browser, (width, height), &format!("{view}-{width}-{scheme}"));
         }
     }
@@ -89,12 +89,12 @@ fn picture(browser: &mut Browser, view: &str) {
 /// Takes a screenshot if `E2E_PICTURES` is set.
 fn take(browser: &mut Browser, (width, height): (u32, u32), name: &str) {
     let Some(directory) = pictures() else { return };
-    browser.size(width, height).expect("a size");
+    browser.size(width, height).unwrap();
     // Wait for two animation frames, so that the browser has redrawn the page at the new window size.
     let drawn = "new Promise((done) => requestAnimationFrame(() => requestAnimationFrame(() => done(true))))";
-    browser.value("scrollTo(0, 0)").expect("it scrolls");
-    browser.wait(drawn).expect("a frame");
-    browser.picture(&directory.join(format!("{name}.png"))).expect("a picture");
+    browser.value("scrollTo(0, 0)").unwrap();
+    browser.wait(drawn).unwrap();
+    browser.picture(&directory.join(format!("{name}.png"))).unwrap();
 }
 
 /// The width and height in pixels of the screenshots for the tour in the README.
@@ -103,15 +103,15 @@ const TOUR: (u32, u32) = (1_000, 720);
 #[test]
 #[ignore = "needs chromium"]
 fn each_view_shows_the_cluster() {
-    let mut browser = Browser::start().expect("chromium starts");
-    let dir = tempfile::tempdir().expect("a directory");
-    let dev = Dev::start(&dir.path().join("data"), &[]).expect("dev starts");
+    let mut browser = Browser::start().unwrap();
+    let dir = tempfile::tempdir().unwrap();
+    let dev = Dev::start(&dir.path().join("data"), &[]).unwrap();
     make_orders(&dev, dir.path());
     let files = ["incident.toml", "incidents-sample.csv"];
     let [definition, rows] = files.map(|file| data(file).display().to_string());
     run(&dev, &["apply", &definition]);
     run(&dev, &["import", "--machine", "incident", &rows]);
-    browser.open(&dev.console).expect("it opens");
+    browser.open(&dev.console).unwrap();
     for (name, view, shown) in [
         ("cluster", "", "leader"),
         ("machines", "machines", "lifecycle"),
@@ -121,19 +121,15 @@ fn each_view_shows_the_cluster() {
         ("feed", "feed", "Changes appear here as they happen."),
         ("webhooks", "webhooks", "There is no webhook."),
     ] {
-        browser.value(&format!("location.hash = '#/{view}'")).expect("a view");
+        browser.value(&format!("location.hash = '#/{view}'")).unwrap();
         browser.wait(&format!("document.querySelector('main').innerText.includes('{shown}')")).expect(name);
-        let text = browser.value("document.body.innerText").expect("a text").to_string();
+        let text = browser.value("document.body.innerText").unwrap().to_string();
         assert!(!text.contains("[object") && !text.contains("undefined"), "{name}: {text}");
         let too_wide = "document.documentElement.scrollWidth > document.documentElement.clientWidth";
-        browser.size(360, 740).expect("a size");
-        assert_eq!(
-            browser.value(too_wide).expect("a width"),
-            false,
-            "{name} does not fit into a narrow window"
-        );
+        browser.size(360, 740).unwrap();
+        assert_eq!(browser.value(too_wide).unwrap(), false, "{name} does not fit into a narrow window");
         picture(&mut browser, name);
-        browser.size(1_200, 860).expect("a size");
+        browser.size(1_200, 860).unwrap();
     }
 }
 
@@ -142,94 +138,87 @@ fn each_view_shows_the_cluster() {
 #[test]
 #[ignore = "needs chromium"]
 fn a_proposal_from_the_page_shows_its_way_and_others_are_followed_live() {
-    let mut browser = Browser::start().expect("chromium starts");
-    let dir = tempfile::tempdir().expect("a directory");
-    let dev = Dev::start(&dir.path().join("data"), &[]).expect("dev starts");
+    let mut browser = Browser::start().unwrap();
+    let dir = tempfile::tempdir().unwrap();
+    let dev = Dev::start(&dir.path().join("data"), &[]).unwrap();
     make_orders(&dev, dir.path());
-    browser.open(&dev.console).expect("it opens");
-    browser.wait("document.querySelector('nav')").expect("the page");
-    browser.value("location.hash = '#/machine/order'").expect("a view");
+    browser.open(&dev.console).unwrap();
+    browser.wait("document.querySelector('nav')").unwrap();
+    browser.value("location.hash = '#/machine/order'").unwrap();
     browser
         .wait("document.querySelector('.diagram')?.complete && document.querySelector('[data-state]')")
-        .expect("the machine");
+        .unwrap();
     take(&mut browser, TOUR, "tour-1");
-    browser.value("location.hash = '#/instance/order/1090'").expect("a view");
-    browser.wait("document.querySelector('[data-event=pay] input')").expect("a field for the payload");
-    browser.value("document.querySelector('[data-event=pay] input').focus()").expect("the focus");
-    browser.type_text("30").expect("a number");
+    browser.value("location.hash = '#/instance/order/1090'").unwrap();
+    browser.wait("document.querySelector('[data-event=pay] input')").unwrap();
+    browser.value("document.querySelector('[data-event=pay] input').focus()").unwrap();
+    browser.type_text("30").unwrap();
     // The first answer to the proposal is lost, and the second answer breaks off after its headers. The page must retry both times.
     let lose = "{ const real = fetch; let posts = 0; window.fetch = async (path, options) => { const answer = await real(path, options);\
                 if (options?.method !== 'POST' || ++posts > 2) return answer; if (posts === 1) throw new TypeError('lost');\
                 return new Response(new ReadableStream({ start: (body) => body.error(new TypeError('cut')) }), answer); }; }";
-    browser.value(lose).expect("a function");
-    browser.press_enter().expect("a key");
+    browser.value(lose).unwrap();
+    browser.press_enter().unwrap();
     let outcome = "document.querySelector('[role=status] p.good, [role=status] p.bad')?.innerText";
-    assert_eq!(browser.wait(outcome).expect("the outcome"), "committed: New → Paid");
+    assert_eq!(browser.wait(outcome).unwrap(), "committed: New → Paid");
     take(&mut browser, TOUR, "tour-2");
-    let steps = browser.value("document.querySelector('.steps').innerText").expect("the steps").to_string();
+    let steps = browser.value("document.querySelector('.steps').innerText").unwrap().to_string();
     for step in
         ["received the proposal", "wrote it into its log", "has it on disk", "on a majority of the disks"]
     {
         assert!(steps.contains(step), "{step}: {steps}");
     }
     run(&dev, &["propose", "order/1090", "ship"]);
-    browser
-        .wait("document.querySelector('main').innerText.includes('Paid ─ship→ Shipped')")
-        .expect("it follows");
-    browser
-        .wait("document.querySelector('main').innerText.includes('This state is final.')")
-        .expect("no buttons");
-    browser.value("location.hash = '#/machine/order'").expect("a view");
-    browser.wait("document.querySelector('[name=customer]')").expect("a field of the context");
-    browser.value("document.querySelector('[name=customer]').focus()").expect("the focus");
-    browser.type_text("bob").expect("a name");
-    browser.press_enter().expect("a key");
-    let made =
-        browser.wait("document.querySelector('pre')?.innerText").expect("the new instance").to_string();
+    browser.wait("document.querySelector('main').innerText.includes('Paid ─ship→ Shipped')").unwrap();
+    browser.wait("document.querySelector('main').innerText.includes('This state is final.')").unwrap();
+    browser.value("location.hash = '#/machine/order'").unwrap();
+    browser.wait("document.querySelector('[name=customer]')").unwrap();
+    browser.value("document.querySelector('[name=customer]').focus()").unwrap();
+    browser.type_text("bob").unwrap();
+    browser.press_enter().unwrap();
+    let made = browser.wait("document.querySelector('pre')?.innerText").unwrap().to_string();
     assert!(made.contains("bob") && made.contains("false"), "the other field has its default: {made}");
     // A hidden page must not run a busy loop. If it did, the timer below would never fire.
-    browser.value("Object.defineProperty(document, 'hidden', { value: true })").expect("it is hidden");
-    browser.value("location.hash = '#/'").expect("a view");
-    browser.value("new Promise((done) => setTimeout(done, 1000))").expect("it rests");
+    browser.value("Object.defineProperty(document, 'hidden', { value: true })").unwrap();
+    browser.value("location.hash = '#/'").unwrap();
+    browser.value("new Promise((done) => setTimeout(done, 1000))").unwrap();
 }
 
 #[test]
 #[ignore = "needs chromium"]
 fn the_leader_is_killed_from_the_page_and_no_acknowledged_change_is_lost() {
-    let mut browser = Browser::start().expect("chromium starts");
-    let dir = tempfile::tempdir().expect("a directory");
-    let dev = Dev::start(&dir.path().join("data"), &[]).expect("dev starts");
-    browser.open(&dev.console).expect("it opens");
-    browser.click("[data-writes]").expect("the page changes an instance");
+    let mut browser = Browser::start().unwrap();
+    let dir = tempfile::tempdir().unwrap();
+    let dev = Dev::start(&dir.path().join("data"), &[]).unwrap();
+    browser.open(&dev.console).unwrap();
+    browser.click("[data-writes]").unwrap();
     let acknowledged =
         "Number(/([\\d,]+) changes/.exec(document.querySelector('main').innerText)?.[1].replace(',', ''))";
-    browser.wait(&format!("{acknowledged} > 0")).expect("changes");
+    browser.wait(&format!("{acknowledged} > 0")).unwrap();
     let leader = "[...document.querySelectorAll('tr')].find((row) => row.querySelector('.good.state'))?.cells[0].innerText";
-    let mut before = browser.wait(leader).expect("a leader").as_str().expect("a name").to_owned();
+    let mut before = browser.wait(leader).unwrap().as_str().unwrap().to_owned();
     // First kill the leader, then pause the next leader. A paused node answers nothing, but its connections stay open.
     take(&mut browser, TOUR, "tour-3");
     for (order, repair) in [("kill", "start"), ("pause", "resume")] {
         let node = before.trim_start_matches('n').to_owned();
-        browser.click(&format!("[data-order={order}][data-node='{node}']")).expect("the button");
-        browser.wait("document.querySelector('.bad.state')").expect("the page shows it");
+        browser.click(&format!("[data-order={order}][data-node='{node}']")).unwrap();
+        browser.wait("document.querySelector('.bad.state')").unwrap();
         take(&mut browser, TOUR, &format!("tour-4-{order}-1"));
         let other = format!("({leader} ?? '{before}') !== '{before}' && {leader}");
-        let next = browser.wait(&other).expect("another leader").as_str().expect("a name").to_owned();
-        let count = browser.value(acknowledged).expect("a number").as_u64().expect("a number");
-        browser.wait(&format!("{acknowledged} > {count}")).expect("the changes go on");
+        let next = browser.wait(&other).unwrap().as_str().unwrap().to_owned();
+        let count = browser.value(acknowledged).unwrap().as_u64().unwrap();
+        browser.wait(&format!("{acknowledged} > {count}")).unwrap();
         take(&mut browser, TOUR, &format!("tour-4-{order}-2"));
-        browser.click(&format!("[data-order={repair}][data-node='{node}']")).expect("the button");
-        browser
-            .wait(&format!("document.querySelector('[data-order=kill][data-node=\"{node}\"]')"))
-            .expect("it runs");
+        browser.click(&format!("[data-order={repair}][data-node='{node}']")).unwrap();
+        browser.wait(&format!("document.querySelector('[data-order=kill][data-node=\"{node}\"]')")).unwrap();
         before = next;
     }
-    browser.click("[data-writes]").expect("the end of the changes");
-    browser.wait("document.querySelector('[data-writes]').innerText.startsWith('Change')").expect("the end");
-    let text = browser.value("document.querySelector('main').innerText").expect("a text").to_string();
+    browser.click("[data-writes]").unwrap();
+    browser.wait("document.querySelector('[data-writes]').innerText.startsWith('Change')").unwrap();
+    let text = browser.value("document.querySelector('main').innerText").unwrap().to_string();
     assert!(text.contains("None is lost, none was applied twice."), "{text}");
     // The page lists the periods without a leader, newest first. The newest is that of the paused leader.
-    let before = text.split(" s without a leader").next().expect("an entry");
+    let before = text.split(" s without a leader").next().unwrap();
     let gap = before.rsplit(' ').next().and_then(|seconds| seconds.parse().ok());
     // A paused leader is replaced only after an election timeout, but the page first waits for its status.
     assert!(gap.is_some_and(|seconds: f64| seconds > 0.0), "{text}");
@@ -239,63 +228,52 @@ fn the_leader_is_killed_from_the_page_and_no_acknowledged_change_is_lost() {
 #[test]
 #[ignore = "needs chromium"]
 fn a_reader_sees_no_button_that_would_be_refused() {
-    let mut browser = Browser::start().expect("chromium starts");
-    let dir = tempfile::tempdir().expect("a directory");
-    let dev = Dev::start(&dir.path().join("data"), &["--tls"]).expect("dev starts");
+    let mut browser = Browser::start().unwrap();
+    let dir = tempfile::tempdir().unwrap();
+    let dev = Dev::start(&dir.path().join("data"), &["--tls"]).unwrap();
     let certs = dir.path().join("data/certs/client-dev").display().to_string();
     let run = |args: &[&str]| run(&dev, &[&["--certs", &certs], args].concat());
     run(&["create", "lifecycle/a"]);
     let file = dir.path().join("order.toml");
-    std::fs::write(&file, ORDER).expect("it can be written");
-    run(&["apply", file.to_str().expect("it is text")]);
+    std::fs::write(&file, ORDER).unwrap();
+    run(&["apply", file.to_str().unwrap()]);
     run(&["create", "order/1"]);
     run(&["propose", "order/1", "pay", "--data", r#"{"amount":1}"#]);
     run(&["token", "create", "dev", "--role", "operator", "--certificate"]);
     let token = |role: &str| {
         let made = run(&["-o", "json", "token", "create", role, "--role", role]);
-        let made: Value = serde_json::from_str(&made).expect("JSON");
-        made["token"].as_str().expect("a token").to_owned()
+        let made: Value = serde_json::from_str(&made).unwrap();
+        made["token"].as_str().unwrap().to_owned()
     };
     for (role, buttons) in [("reader", false), ("proposer", true)] {
         let token = token(role);
-        browser.open("about:blank").expect("it opens");
-        browser.open(&dev.console).expect("it opens");
-        browser.wait("document.activeElement?.type === 'password'").expect("it asks for a token");
-        browser.type_text(&token).expect("a text");
-        browser.press_enter().expect("a key");
-        browser.wait("document.querySelector('main').innerText.includes('leader')").expect("the cluster");
-        assert_eq!(
-            browser.value("document.querySelector('[data-role=operator]').hidden").expect("a link"),
-            true
-        );
-        browser.value("location.hash = '#/instance/lifecycle/a'").expect("a view");
-        browser
-            .wait("document.querySelector('main').innerText.includes('created Init')")
-            .expect("the instance");
-        let found = browser.value("document.querySelector('[data-event=start]') !== null").expect("a button");
+        browser.open("about:blank").unwrap();
+        browser.open(&dev.console).unwrap();
+        browser.wait("document.activeElement?.type === 'password'").unwrap();
+        browser.type_text(&token).unwrap();
+        browser.press_enter().unwrap();
+        browser.wait("document.querySelector('main').innerText.includes('leader')").unwrap();
+        assert_eq!(browser.value("document.querySelector('[data-role=operator]').hidden").unwrap(), true);
+        browser.value("location.hash = '#/instance/lifecycle/a'").unwrap();
+        browser.wait("document.querySelector('main').innerText.includes('created Init')").unwrap();
+        let found = browser.value("document.querySelector('[data-event=start]') !== null").unwrap();
         assert_eq!(found, buttons, "{role}");
-        browser.value("location.hash = '#/machine/lifecycle'").expect("a view");
-        browser
-            .wait("document.querySelector('main').innerText.includes('lifecycle/a')")
-            .expect("the machine");
-        let found = browser
-            .value("document.querySelector('main').innerText.includes('New instance')")
-            .expect("a form");
+        browser.value("location.hash = '#/machine/lifecycle'").unwrap();
+        browser.wait("document.querySelector('main').innerText.includes('lifecycle/a')").unwrap();
+        let found =
+            browser.value("document.querySelector('main').innerText.includes('New instance')").unwrap();
         assert_eq!(found, buttons, "{role}");
-        browser.value("sessionStorage.clear()").expect("signed out");
+        browser.value("sessionStorage.clear()").unwrap();
     }
     // In the machine `order`, the event `refund` needs the role `support`.
     for (name, more, refunds) in [("ann", &["--role", "support:order"][..], true), ("bob", &[], false)] {
         let made = run(&[&["-o", "json", "token", "create", name, "--role", "proposer"], more].concat());
-        let made: Value = serde_json::from_str(&made).expect("JSON");
-        browser
-            .value(&format!("sessionStorage.setItem('quorate-token', {})", made["token"]))
-            .expect("a token");
-        browser.value("location.hash = '#/instance/order/1'").expect("a view");
-        browser.value("location.reload()").expect("the page loads again");
-        browser.wait("document.querySelector('[data-event=ship]')").expect("a button for each proposer");
-        let found =
-            browser.value("document.querySelector('[data-event=refund]') !== null").expect("a button");
+        let made: Value = serde_json::from_str(&made).unwrap();
+        browser.value(&format!("sessionStorage.setItem('quorate-token', {})", made["token"])).unwrap();
+        browser.value("location.hash = '#/instance/order/1'").unwrap();
+        browser.value("location.reload()").unwrap();
+        browser.wait("document.querySelector('[data-event=ship]')").unwrap();
+        let found = browser.value("document.querySelector('[data-event=refund]') !== null").unwrap();
         assert_eq!(found, refunds, "{name}");
     }
 }
@@ -303,12 +281,12 @@ fn a_reader_sees_no_button_that_would_be_refused() {
 #[test]
 #[ignore = "needs chromium"]
 fn the_page_says_when_live_updates_stop() {
-    let mut browser = Browser::start().expect("chromium starts");
-    let dir = tempfile::tempdir().expect("a directory");
-    let dev = Dev::start(&dir.path().join("data"), &[]).expect("dev starts");
-    browser.open(&dev.console).expect("it opens");
-    browser.wait("document.querySelector('nav')").expect("the page");
-    browser.value("location.hash = '#/feed'").expect("a view");
+    let mut browser = Browser::start().unwrap();
+    let dir = tempfile::tempdir().unwrap();
+    let dev = Dev::start(&dir.path().join("data"), &[]).unwrap();
+    browser.open(&dev.console).unwrap();
+    browser.wait("document.querySelector('nav')").unwrap();
+    browser.value("location.hash = '#/feed'").unwrap();
     let order = |action: &str| {
         format!(
             "Promise.all([2, 3].map((node) => fetch(`/dev/nodes/${{node}}/{action}`, \
@@ -316,10 +294,10 @@ fn the_page_says_when_live_updates_stop() {
         )
     };
     // The page talks to node 1, which keeps running without a quorum.
-    browser.value(&order("kill")).expect("two nodes die");
-    browser.wait("document.body.innerText.includes('Live updates have stopped')").expect("the page says so");
-    browser.value(&order("start")).expect("they start");
-    browser.wait("!document.body.innerText.includes('Live updates have stopped')").expect("it reconnects");
+    browser.value(&order("kill")).unwrap();
+    browser.wait("document.body.innerText.includes('Live updates have stopped')").unwrap();
+    browser.value(&order("start")).unwrap();
+    browser.wait("!document.body.innerText.includes('Live updates have stopped')").unwrap();
     run(&dev, &["create", "lifecycle/later"]);
-    browser.wait("document.querySelector('main').innerText.includes('later')").expect("it follows again");
+    browser.wait("document.querySelector('main').innerText.includes('later')").unwrap();
 }

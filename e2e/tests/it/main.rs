@@ -1,5 +1,7 @@
 //! End-to-end tests with real processes, signals, files and sockets.
 
+#![allow(clippy::unwrap_used)]
+
 #[path = "../../../crates/quorate/tests/it/attacker.rs"]
 mod attacker;
 mod clients;

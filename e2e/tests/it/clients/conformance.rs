@@ -15,11 +15,11 @@ use quorate_client::{
     ClientConfig, ClientError, DefinitionFormat, Endpoint, ListQuery, RequestId, Watch, WriteOptions,
 };
 use quorate_e2e::fault::process::signal;
-use quorate_e2e::{Cluster, http_ok};
+use quorate_e2e::{Cluster, http};
 use serde::Serialize;
 use serde_json::{Value, json};
 
-use crate::workload::load::connect_patiently;
+use crate::workload::load::connect_with_retries;
 
 const JOB: &str = r#"
 format = 1
@@ -48,7 +48,7 @@ pub(crate) enum Driver {
 impl Driver {
     pub(crate) fn start(language: &str, endpoints: &str) -> Driver {
         let (program, script) = match language {
-            "rust" => return Driver::Rust(connect_patiently(endpoints), Box::default()),
+            "rust" => return Driver::Rust(connect_with_retries(endpoints), Box::default()),
             "python" => ("python3", "driver.py"),
             _ => ("node", "driver.js"),
         };
@@ -56,23 +56,23 @@ impl Driver {
         command.arg(script).current_dir(directory(language)).env("QUORATE_ENDPOINTS", endpoints);
         let started = command.stdin(Stdio::piped()).stdout(Stdio::piped()).spawn();
         let mut child = started.unwrap_or_else(|error| panic!("cannot run {program}: {error}"));
-        let (stdin, stdout) = (child.stdin.take().expect("piped"), child.stdout.take().expect("piped"));
+        let (stdin, stdout) = (child.stdin.take().unwrap(), child.stdout.take().unwrap());
         Driver::Other(child, stdin, BufReader::new(stdout))
     }
 
-    /// Makes a call through the client. Returns the answer, or `{"code", "commit status"}` for an error.
-    pub(crate) async fn ask(&mut self, call: &str, mut fields: Value) -> Value {
+    /// Makes a call through the client. Returns the response, or `{"code", "applied"}` for an error.
+    pub(crate) async fn call(&mut self, call: &str, mut fields: Value) -> Value {
         let (_, stdin, stdout) = match self {
-            Driver::Rust(client, watch) => return ask_rust(client, watch, call, &fields).await,
+            Driver::Rust(client, watch) => return call_rust(client, watch, call, &fields).await,
             Driver::Other(child, stdin, stdout) => (child, stdin, stdout),
         };
         fields["call"] = call.into();
-        writeln!(stdin, "{fields}").expect("the driver reads");
+        writeln!(stdin, "{fields}").unwrap();
         let mut line = String::new();
-        stdout.read_line(&mut line).expect("the driver writes");
-        let answer: Value =
-            serde_json::from_str(&line).unwrap_or_else(|_| panic!("{call} is answered {line:?}"));
-        answer.get("result").or(answer.get("error")).cloned().expect("one of both")
+        stdout.read_line(&mut line).unwrap();
+        let response: Value =
+            serde_json::from_str(&line).unwrap_or_else(|_| panic!("{call} returned {line:?}"));
+        response.get("result").or(response.get("error")).cloned().unwrap()
     }
 }
 
@@ -85,9 +85,9 @@ impl Drop for Driver {
     }
 }
 
-fn told<T: Serialize>(answer: Result<T, ClientError>) -> Value {
-    match answer {
-        Ok(answer) => serde_json::to_value(answer).expect("it is JSON"),
+fn to_json<T: Serialize>(response: Result<T, ClientError>) -> Value {
+    match response {
+        Ok(response) => serde_json::to_value(response).unwrap(),
         Err(ClientError::Refused { problem, .. }) => {
             json!({ "code": problem.code, "applied": problem.applied })
         }
@@ -95,65 +95,64 @@ fn told<T: Serialize>(answer: Result<T, ClientError>) -> Value {
     }
 }
 
-async fn ask_rust(
+async fn call_rust(
     client: &mut quorate_client::Client,
     watch: &mut Option<Watch>,
     call: &str,
-    a: &Value,
+    args: &Value,
 ) -> Value {
-    let text = |name: &str| a[name].as_str().unwrap_or_default().to_owned();
-    let (machine, id, event) = (text("machine"), text("id"), a["event"].as_str().map(str::to_owned));
-    let key = a["key"].as_str().map(|key| RequestId::Key(key.to_owned()));
+    let text = |name: &str| args[name].as_str().unwrap_or_default().to_owned();
+    let (machine, id, event) = (text("machine"), text("id"), args["event"].as_str().map(str::to_owned));
+    let key = args["key"].as_str().map(|key| RequestId::Key(key.to_owned()));
     let options = WriteOptions::default().with_request_id(key.unwrap_or_else(RequestId::random));
     match call {
         "connect" => {
-            let endpoints = Endpoint::parse_list(&text("endpoints")).expect("addresses");
-            let call_timeout = a["timeout_ms"].as_u64().map(Duration::from_millis);
+            let endpoints = Endpoint::parse_list(&text("endpoints")).unwrap();
+            let call_timeout = args["timeout_ms"].as_u64().map(Duration::from_millis);
             let mut config = ClientConfig::new(endpoints);
             config.call_timeout = call_timeout;
             *watch = None;
-            *client = quorate_client::Client::new(config).expect("a client");
+            *client = quorate_client::Client::new(config).unwrap();
             Value::Null
         }
-        "apply" => told(client.apply(&machine, DefinitionFormat::Toml, text("definition")).await),
+        "apply" => to_json(client.apply(&machine, DefinitionFormat::Toml, text("definition")).await),
         "create" => {
-            let create =
-                serde_json::from_value(json!({ "id": id, "context": a["context"] })).expect("fields");
-            told(client.create(&machine, &create, &options).await)
+            let create = serde_json::from_value(json!({ "id": id, "context": args["context"] })).unwrap();
+            to_json(client.create(&machine, &create, &options).await)
         }
         "propose" => {
             let expect =
-                a["revision"].as_u64().map(|revision| Expect { revision: Some(revision), state: None });
+                args["revision"].as_u64().map(|revision| Expect { revision: Some(revision), state: None });
             let propose =
-                Propose { event, expect, data: a["data"].as_object().cloned(), ..Propose::default() };
-            told(client.propose(&machine, &id, &propose, &options).await)
+                Propose { event, expect, data: args["data"].as_object().cloned(), ..Propose::default() };
+            to_json(client.propose(&machine, &id, &propose, &options).await)
         }
         "propose_all" => {
-            let mut lines: Vec<Mutation> = serde_json::from_value(a["lines"].clone()).expect("lines");
+            let mut lines: Vec<Mutation> = serde_json::from_value(args["lines"].clone()).unwrap();
             for (number, line) in lines.iter_mut().enumerate() {
                 line.key = Some(format!("{machine}-{number}"));
             }
-            told(client.propose_all(&lines).await)
+            to_json(client.propose_all(&lines).await)
         }
-        "get" => told(client.instance(&machine, &id).await),
+        "get" => to_json(client.instance(&machine, &id).await),
         "list" => {
             let query = ListQuery::default().with_state(text("state")).with_limit(1_000);
-            told(client.list(&machine, &query).await.map(|page| page.instances))
+            to_json(client.list(&machine, &query).await.map(|page| page.instances))
         }
-        "count" => told(client.count(&machine).await.map(|count| count.states)),
+        "count" => to_json(client.count(&machine).await.map(|count| count.states)),
         "take" => {
-            let take = Take { state: text("state"), event: event.expect("an event"), ..Take::default() };
-            let wait = std::time::Duration::from_millis(a["wait_ms"].as_u64().expect("a number"));
-            let taken = told(client.take(&machine, &take, wait, &options).await);
+            let take = Take { state: text("state"), event: event.unwrap(), ..Take::default() };
+            let wait = std::time::Duration::from_millis(args["wait_ms"].as_u64().unwrap());
+            let taken = to_json(client.take(&machine, &take, wait, &options).await);
             if taken["outcome"] == "none" { Value::Null } else { taken }
         }
         "watch" => {
             let filter = EventFilter { machine: Some(machine), ..EventFilter::default() };
-            let position = text("position").parse().expect("a position");
+            let position = text("position").parse().unwrap();
             let watch = watch.get_or_insert_with(|| client.watch_from(filter, position));
             let mut events = Vec::new();
-            for _ in 0..a["count"].as_u64().expect("a number") {
-                events.push(told(watch.next().await));
+            for _ in 0..args["count"].as_u64().unwrap() {
+                events.push(to_json(watch.next().await));
             }
             events.into()
         }
@@ -162,35 +161,35 @@ async fn ask_rust(
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn the_rust_client_works_although_the_leader_dies() {
+async fn the_rust_client_survives_leader_kills() {
     check_client("rust").await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "needs python3"]
-async fn the_python_client_works_although_the_leader_dies() {
+async fn the_python_client_survives_leader_kills() {
     check_client("python").await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "needs node"]
-async fn the_typescript_client_works_although_the_leader_dies() {
+async fn the_typescript_client_survives_leader_kills() {
     check_client("typescript").await;
 }
 
 async fn check_client(language: &str) {
-    let mut cluster = Cluster::start(3).expect("three servers start");
-    behaves(&mut Driver::start(language, &cluster.endpoints()), &mut cluster).await;
+    let mut cluster = Cluster::start(3).unwrap();
+    check_operations(&mut Driver::start(language, &cluster.endpoints()), &mut cluster).await;
 }
 
-/// Regression test: when the leader stopped during `propose_all`, the result was too short, or its items stood at the wrong lines.
+/// Regression test: when the leader stopped during `propose_all`, the result was too short, or its items were out of order.
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "needs python3 and node"]
-async fn a_batch_has_one_result_for_each_line_although_the_leader_stops_or_pauses() {
+async fn a_batch_has_one_result_per_line_when_the_leader_stops_or_pauses() {
     for language in ["rust", "python", "typescript"] {
         for fault in ["TERM", "STOP"] {
-            let cluster = Cluster::start(3).expect("three servers start");
-            let leader = cluster.leader().expect("a node leads");
+            let cluster = Cluster::start(3).unwrap();
+            let leader = cluster.leader().unwrap();
             let endpoints = [0, 1, 2].map(|step| cluster.endpoint((leader + step) % 3)).join(",");
             let mut client = Driver::start(language, &endpoints);
             // The lines of one instance are applied one after the other, so the batch lasts long enough for the fault.
@@ -199,14 +198,14 @@ async fn a_batch_has_one_result_for_each_line_although_the_leader_stops_or_pause
                 (0..10).map(move |id| json!({ "machine": "lifecycle", "id": id.to_string(), "event": event }))
             };
             let lines: Vec<Value> = events.take(250).flat_map(line).collect();
-            let (api, pid) = (cluster.api(leader).to_owned(), cluster.pid(leader).expect("it runs"));
+            let (api, pid) = (cluster.api(leader).to_owned(), cluster.pid(leader).unwrap());
             let injector = std::thread::spawn(move || {
-                while !http_ok(&api, "/v1/machines/lifecycle/instances/9") {
+                while !http::is_ok(&api, "/v1/machines/lifecycle/instances/9") {
                     std::thread::sleep(Duration::from_millis(2));
                 }
-                signal(pid, fault).expect("the leader runs");
+                signal(pid, fault).unwrap();
             });
-            let results = client.ask("propose_all", json!({ "lines": lines })).await;
+            let results = client.call("propose_all", json!({ "lines": lines })).await;
             let results = results.as_array().unwrap_or_else(|| panic!("{language}, {fault}: {results}"));
             assert_eq!(results.len(), lines.len(), "{language}, {fault}");
             for (number, (result, line)) in results.iter().zip(&lines).enumerate() {
@@ -217,106 +216,108 @@ async fn a_batch_has_one_result_for_each_line_although_the_leader_stops_or_pause
                     "{language}, {fault}: {result}"
                 );
             }
-            injector.join().expect("the signal was sent");
+            injector.join().unwrap();
         }
     }
 }
 
 /// Runs the checks that the client of each language must pass.
-async fn behaves(client: &mut Driver, cluster: &mut Cluster) {
-    let applied = client.ask("apply", json!({ "machine": "job", "definition": JOB })).await;
+async fn check_operations(client: &mut Driver, cluster: &mut Cluster) {
+    let applied = client.call("apply", json!({ "machine": "job", "definition": JOB })).await;
     assert_eq!(applied["created"], true, "{applied}");
-    let own = connect_patiently(&cluster.endpoints());
-    let mut first = own.watch(EventFilter::default());
+    let rust_client = connect_with_retries(&cluster.endpoints());
+    let mut first = rust_client.watch(EventFilter::default());
     let create = |id: usize| json!({ "machine": "job", "id": id.to_string(), "context": { "url": "u" }, "key": format!("k{id}") });
     // Get a position in the change feed before any job exists: create an unrelated instance and watch for its event. Repeat
     // until an event arrives, because the watch misses events while it is still connecting.
     let mut event = None;
     while event.is_none() {
         let create = CreateInstance::default();
-        own.create("lifecycle", &create, &WriteOptions::default()).await.expect("it serves");
+        rust_client.create("lifecycle", &create, &WriteOptions::default()).await.unwrap();
         event = tokio::time::timeout(Duration::from_millis(200), first.next()).await.ok();
     }
-    let position = event.expect("it has come").expect("an event").position.to_string();
+    let position = event.unwrap().unwrap().position.to_string();
     for id in 0..30 {
         if id == 10 {
-            let leader = cluster.leader().expect("a node leads");
-            cluster.kill(leader).expect("it runs");
+            let leader = cluster.leader().unwrap();
+            cluster.kill(leader).unwrap();
         }
-        let created = client.ask("create", create(id)).await;
+        let created = client.call("create", create(id)).await;
         assert_eq!(
             (&created["outcome"], &created["id"]),
             (&json!("created"), &json!(id.to_string())),
             "{created}"
         );
         if id % 10 == 5 {
-            assert_eq!(client.ask("create", create(id)).await, created, "the same key gets the same answer");
+            assert_eq!(
+                client.call("create", create(id)).await,
+                created,
+                "the same key gets the same response"
+            );
         }
     }
-    let rejected = client.ask("propose", json!({ "machine": "job", "id": "1", "event": "finish" })).await;
+    let rejected = client.call("propose", json!({ "machine": "job", "id": "1", "event": "finish" })).await;
     assert_eq!((&rejected["outcome"], &rejected["code"]), (&json!("rejected"), &json!("no_transition")));
     let conflict = json!({ "machine": "job", "id": "1", "event": "start", "revision": 7 });
-    assert_eq!(client.ask("propose", conflict).await["code"], "conflict");
-    let unknown = client.ask("get", json!({ "machine": "jobs", "id": "1" })).await;
+    assert_eq!(client.call("propose", conflict).await["code"], "conflict");
+    let unknown = client.call("get", json!({ "machine": "jobs", "id": "1" })).await;
     assert_eq!(unknown, json!({ "code": "machine_not_found", "applied": "no" }));
     let taken = client
-        .ask("take", json!({ "machine": "job", "state": "Queued", "event": "start", "wait_ms": 5000 }))
+        .call("take", json!({ "machine": "job", "state": "Queued", "event": "start", "wait_ms": 5000 }))
         .await;
     assert_eq!((&taken["outcome"], &taken["id"]), (&json!("taken"), &json!("0")), "{taken}");
     let nothing = json!({ "machine": "job", "state": "Running", "event": "finish", "wait_ms": 0 });
-    assert_eq!(client.ask("take", nothing.clone()).await["id"], "0");
-    assert_eq!(client.ask("take", nothing).await, Value::Null);
+    assert_eq!(client.call("take", nothing.clone()).await["id"], "0");
+    assert_eq!(client.call("take", nothing).await, Value::Null);
     let line = |id: usize| json!({ "machine": "job", "id": id.to_string(), "event": "start" });
     let lines: Vec<Value> = (0..20).map(line).collect();
-    let answers = client.ask("propose_all", json!({ "machine": "job", "lines": lines })).await;
+    let responses = client.call("propose_all", json!({ "machine": "job", "lines": lines })).await;
     let outcomes: Vec<_> =
-        answers.as_array().expect("a list").iter().map(|answer| &answer["outcome"]).collect();
+        responses.as_array().unwrap().iter().map(|response| &response["outcome"]).collect();
     assert_eq!((outcomes.len(), outcomes[0], outcomes[19]), (20, &json!("rejected"), &json!("committed")));
-    let rows = client.ask("list", json!({ "machine": "job", "state": "Running" })).await;
-    assert_eq!(rows.as_array().expect("a list").len(), 19);
-    let counts = client.ask("count", json!({ "machine": "job" })).await;
+    let rows = client.call("list", json!({ "machine": "job", "state": "Running" })).await;
+    assert_eq!(rows.as_array().unwrap().len(), 19);
+    let counts = client.call("count", json!({ "machine": "job" })).await;
     assert_eq!((&counts["Queued"], &counts["Running"], &counts["Done"]), (&json!(10), &json!(19), &json!(1)));
 
     // The watch must deliver each change once and in order, even if its node dies in between.
     let mut watch = async |count: u64| {
         let events =
-            client.ask("watch", json!({ "machine": "job", "position": position, "count": count })).await;
+            client.call("watch", json!({ "machine": "job", "position": position, "count": count })).await;
         events.as_array().unwrap_or_else(|| panic!("{events}")).clone()
     };
     let mut events = watch(20).await;
     for node in 0..3 {
-        let _ = cluster.run(node);
+        let _ = cluster.start_node(node);
     }
-    let leader = cluster.leader().expect("a node leads");
-    cluster.kill(leader).expect("it runs");
+    let leader = cluster.leader().unwrap();
+    cluster.kill(leader).unwrap();
     events.extend(watch(31).await);
-    let mut places: Vec<_> =
-        events.iter().map(|event| event["position"].as_str().expect("a position")).collect();
+    let mut positions: Vec<_> = events.iter().map(|event| event["position"].as_str().unwrap()).collect();
     let created = events.iter().filter(|event| event["outcome"] == "created").count();
-    places.dedup();
-    assert_eq!((events.len(), places.len(), created), (51, 51, 30), "{events:?}");
+    positions.dedup();
+    assert_eq!((events.len(), positions.len(), created), (51, 51, 30), "{events:?}");
 }
 
 #[test]
 #[ignore = "needs python3 and node"]
-fn the_examples_of_the_readmes_give_the_shown_output() {
+fn the_readme_examples_print_the_documented_output() {
     for (language, program, name) in
         [("python", "python3", "example.py"), ("typescript", "node", "example.mjs")]
     {
-        let mut cluster = Cluster::start(1).expect("a server starts");
-        cluster.wait_ready(0).expect("it gets ready");
-        let page = std::fs::read_to_string(directory(language).join("README.md")).expect("it is there");
-        let mut blocks =
-            page.split("```").skip(1).step_by(2).map(|block| block.split_once('\n').expect("a block").1);
-        let (example, shown) = (blocks.next().expect("an example"), blocks.next().expect("its output"));
+        let mut cluster = Cluster::start(1).unwrap();
+        cluster.wait_ready(0).unwrap();
+        let page = std::fs::read_to_string(directory(language).join("README.md")).unwrap();
+        let mut blocks = page.split("```").skip(1).step_by(2).map(|block| block.split_once('\n').unwrap().1);
+        let (example, shown) = (blocks.next().unwrap(), blocks.next().unwrap());
         let example = example.replace("127.0.0.1:7480", &cluster.endpoint(0));
         let module = format!("\"{}\"", directory(language).join("quorate.js").display());
-        let dir = tempfile::tempdir().expect("a directory");
+        let dir = tempfile::tempdir().unwrap();
         let file = dir.path().join(name);
-        std::fs::write(&file, example.replace("\"quorate\"", &module)).expect("it can be written");
+        std::fs::write(&file, example.replace("\"quorate\"", &module)).unwrap();
         let output = Command::new(program).arg(&file).env("PYTHONPATH", directory(language)).output();
         let output = output.unwrap_or_else(|error| panic!("cannot run {program}: {error}"));
-        let said = String::from_utf8_lossy(&output.stdout);
-        assert_eq!(said, shown, "{}", String::from_utf8_lossy(&output.stderr));
+        let stdout = String::from_utf8_lossy(&output.stdout);
+        assert_eq!(stdout, shown, "{}", String::from_utf8_lossy(&output.stderr));
     }
 }

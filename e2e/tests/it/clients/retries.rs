@@ -6,7 +6,7 @@ use std::net::{SocketAddr, TcpListener, TcpStream};
 use std::sync::{Arc, Condvar, Mutex};
 use std::time::Duration;
 
-use quorate_e2e::BOUND;
+use quorate_e2e::TIMEOUT;
 use serde_json::{Value, json};
 
 use crate::clients::conformance::Driver;
@@ -119,13 +119,13 @@ async fn check(language: &str) {
         let endpoints: Vec<_> = nodes.iter().map(|(address, _)| address.to_string()).collect();
         // Only the scenario that waits for the client to give up changes a setting.
         let timeout_ms = scenario.name.starts_with("giving up").then_some(3_000);
-        driver.ask("connect", json!({ "endpoints": endpoints.join(","), "timeout_ms": timeout_ms })).await;
+        driver.call("connect", json!({ "endpoints": endpoints.join(","), "timeout_ms": timeout_ms })).await;
         let mut results = Vec::new();
         for call in scenario.calls.split(',') {
-            log.0.lock().expect("no panic").keys.clear();
+            log.0.lock().unwrap().keys.clear();
             results.push(run(&mut driver, call).await);
         }
-        let (results, log) = (results.join(","), log.0.lock().expect("no panic"));
+        let (results, log) = (results.join(","), log.0.lock().unwrap());
         let sent = if scenario.sent.is_empty() { String::new() } else { log.sent.join("|") };
         if (&*results, &*sent, log.key_changed) != (scenario.results, scenario.sent, false) || log.oversized {
             failed.push(format!(
@@ -145,7 +145,7 @@ async fn run(driver: &mut Driver, call: &str) -> String {
     };
     if call == "watch" {
         let changes =
-            driver.ask(call, json!({ "machine": "m", "position": "00000007-3.0", "count": 2 })).await;
+            driver.call(call, json!({ "machine": "m", "position": "00000007-3.0", "count": 2 })).await;
         let Some(changes) = changes.as_array() else { return word(&changes) };
         return changes.iter().map(|change| change["index"].to_string()).collect::<Vec<_>>().join(" ");
     }
@@ -156,11 +156,11 @@ async fn run(driver: &mut Driver, call: &str) -> String {
             "propose" => json!({ "machine": "m", "id": "a", "event": "e" }),
             _ => json!({ "machine": "m", "id": "a" }),
         };
-        return word(&driver.ask(call, fields).await);
+        return word(&driver.call(call, fields).await);
     };
     let (ids, padding) = ids.split_once(" of ").unwrap_or((ids, "0 x"));
-    let (count, text) = padding.split_once(' ').expect("a count and a text");
-    let data = json!({ "padding": text.repeat(count.parse().expect("a number")) });
+    let (count, text) = padding.split_once(' ').unwrap();
+    let data = json!({ "padding": text.repeat(count.parse().unwrap()) });
     let ids: Vec<String> = match ids.parse::<usize>() {
         Ok(count) => (0..count).map(|id| id.to_string()).collect(),
         Err(_) => ids.split(' ').map(str::to_owned).collect(),
@@ -170,7 +170,7 @@ async fn run(driver: &mut Driver, call: &str) -> String {
         .iter()
         .zip(1..)
         .map(|(id, n): (_, u32)| json!({ "machine": "m", "id": id, "event": n.to_string(), "data": data }));
-    let result = driver.ask("propose_all", json!({ "lines": lines.collect::<Vec<_>>() })).await;
+    let result = driver.call("propose_all", json!({ "lines": lines.collect::<Vec<_>>() })).await;
     let Some(results) = result.as_array() else { return word(&result) };
     let words = results.iter().zip(1..).map(|(result, number): (_, u32)| match result["event"].as_str() {
         Some(event) if event != number.to_string() => "misaligned".to_owned(),
@@ -209,12 +209,12 @@ impl Node {
         log: &Arc<(Mutex<Log>, Condvar)>,
     ) -> (SocketAddr, Option<tokio::net::TcpSocket>) {
         let Some(last) = script.last() else {
-            let socket = tokio::net::TcpSocket::new_v4().expect("a socket");
-            socket.bind(([127, 0, 0, 1], 0).into()).expect("a free port");
-            return (socket.local_addr().expect("it is bound"), Some(socket));
+            let socket = tokio::net::TcpSocket::new_v4().unwrap();
+            socket.bind(([127, 0, 0, 1], 0).into()).unwrap();
+            return (socket.local_addr().unwrap(), Some(socket));
         };
-        let listener = TcpListener::bind("127.0.0.1:0").expect("a free port");
-        let (address, node) = (listener.local_addr().expect("it is bound"), Node { log: Arc::clone(log) });
+        let listener = TcpListener::bind("127.0.0.1:0").unwrap();
+        let (address, node) = (listener.local_addr().unwrap(), Node { log: Arc::clone(log) });
         std::thread::spawn(move || {
             let mut steps = script.iter();
             for mut stream in listener.incoming().flatten() {
@@ -234,14 +234,13 @@ impl Node {
         let head: Vec<_> =
             lines.take_while(|line| !line.is_empty()).map(|line| line.to_lowercase()).collect();
         let header = |name: &str| head.iter().find_map(|line| line.strip_prefix(name));
-        let mut body =
-            vec![0; header("content-length: ").map_or(0, |length| length.parse().expect("a number"))];
+        let mut body = vec![0; header("content-length: ").map_or(0, |length| length.parse().unwrap())];
         reader.read_exact(&mut body).ok()?;
         let mut keys = Vec::new();
         if head.first()?.contains(" /v1/proposals") {
             for line in serde_json::Deserializer::from_slice(&body).into_iter::<Value>() {
-                let line = line.expect("JSON");
-                keys.push((line["event"].as_str().expect("an event").to_owned(), line["key"].to_string()));
+                let line = line.unwrap();
+                keys.push((line["event"].as_str().unwrap().to_owned(), line["key"].to_string()));
             }
         }
         let mut events: Vec<_> = keys.iter().map(|(event, _)| event.clone()).collect();
@@ -249,7 +248,7 @@ impl Node {
         let from = head[0].split_once("from=00000007-").and_then(|(_, rest)| rest.split_once('.'));
         events.extend(from.map(|(index, _)| index.to_owned()));
         keys.extend(header("idempotency-key: ").map(|key| (String::new(), key.to_owned())));
-        let mut log = self.log.0.lock().expect("no panic");
+        let mut log = self.log.0.lock().unwrap();
         for (event, key) in keys {
             log.key_changed |= log.keys.insert(event, key.clone()).is_some_and(|before| before != key);
         }
@@ -266,8 +265,8 @@ impl Node {
             ("silence", _) => return stream.read(&mut [0]).map(drop),
             // Waits until any endpoint has received a second request.
             ("wait", then) => {
-                let log = self.log.0.lock().expect("no panic");
-                drop(self.log.1.wait_timeout_while(log, BOUND, |log| log.sent.len() < 2));
+                let log = self.log.0.lock().unwrap();
+                drop(self.log.1.wait_timeout_while(log, TIMEOUT, |log| log.sent.len() < 2));
                 return self.respond(stream, then, events);
             }
             ("lines", words) => return stream_lines(stream, words, events, Duration::ZERO),
@@ -294,7 +293,7 @@ impl Node {
 
 /// The server-sent event for `KIND:INDEX`. An `unknown` event looks like a change, except for its name.
 fn feed_event(word: &str) -> String {
-    let (kind, index) = word.split_once(':').expect("KIND:INDEX");
+    let (kind, index) = word.split_once(':').unwrap();
     let position = format!("00000007-{index}.0");
     let change = format!(
         r#"{{"position":"{position}","machine":"m","id":"a","outcome":"created","to":"A","revision":1,"version":1,"index":{index},"term":1,"time_ms":1}}"#

@@ -26,7 +26,7 @@ try {
 }
 "#;
 
-const BOUND: Duration = Duration::from_secs(90);
+const LINE_TIMEOUT: Duration = Duration::from_secs(90);
 
 #[test]
 #[ignore = "needs python3"]
@@ -51,20 +51,20 @@ impl Drop for Script {
 }
 
 fn check(language: &str, command: &mut Command) {
-    let mut cluster = Cluster::start(3).expect("three servers start");
-    (0..3).for_each(|node| cluster.wait_ready(node).expect("it gets ready"));
+    let mut cluster = Cluster::start(3).unwrap();
+    (0..3).for_each(|node| cluster.wait_ready(node).unwrap());
     let create = |cluster: &Cluster, id: &str| {
-        let output = cluster.cli(&["create", &format!("lifecycle/{id}")]).expect("it runs");
+        let output = cluster.cli(&["create", &format!("lifecycle/{id}")]).unwrap();
         assert!(output.status.success(), "{output:?}");
     };
     command.current_dir(Path::new(env!("CARGO_MANIFEST_DIR")).join("../clients").join(language));
     command.env("QUORATE_ENDPOINTS", cluster.endpoints()).stdout(Stdio::piped());
-    let mut script = Script(command.spawn().expect("the interpreter runs"));
-    let stdout = BufReader::new(script.0.stdout.take().expect("piped"));
+    let mut script = Script(command.spawn().unwrap());
+    let stdout = BufReader::new(script.0.stdout.take().unwrap());
     let (sender, lines) = mpsc::sync_channel(1_000);
     std::thread::spawn(move || stdout.lines().map_while(Result::ok).try_for_each(|line| sender.send(line)));
     let next = || loop {
-        let line = lines.recv_timeout(BOUND).expect("the watch prints a line");
+        let line = lines.recv_timeout(LINE_TIMEOUT).unwrap();
         if !line.starts_with("early") {
             return line;
         }
@@ -76,12 +76,12 @@ fn check(language: &str, command: &mut Command) {
         if lines.recv_timeout(Duration::from_millis(200)).is_ok() {
             break;
         }
-        assert!(begin.elapsed() < BOUND, "the watch does not start");
+        assert!(begin.elapsed() < LINE_TIMEOUT, "the watch does not start");
     }
-    let removed = cluster.cli(&["cluster", "remove", "1"]).expect("it runs");
+    let removed = cluster.cli(&["cluster", "remove", "1"]).unwrap();
     assert!(removed.status.success(), "{removed:?}");
     create(&cluster, "later");
     assert_eq!(next(), "later");
-    (0..3).for_each(|node| cluster.kill(node).expect("it runs"));
+    (0..3).for_each(|node| cluster.kill(node).unwrap());
     assert_eq!(next(), "no_response");
 }

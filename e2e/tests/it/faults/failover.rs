@@ -3,9 +3,7 @@
 //! The election timeout is an hour, so nothing depends on the speed of the host: every election in
 //! these tests is caused by a refused connection.
 
-use std::time::{Duration, Instant};
-
-use quorate_e2e::{BOUND, Cluster, Network, Options, http_get};
+use quorate_e2e::{Cluster, ClusterOptions, Network, http, wait_until};
 
 use crate::workload::load::Load;
 
@@ -15,48 +13,41 @@ const NO_ELECTION: &str =
 
 /// Starts three nodes that have a leader and an election timeout of an hour.
 fn start(network: Network) -> Cluster {
-    let options = Options { network, settings: FIRST_ELECTION, ..Options::default() };
-    let mut cluster = Cluster::start_with(options).expect("three servers start");
-    cluster.reconfigure(0, NO_ELECTION).expect("a node restarts");
+    let options = ClusterOptions { network, settings: FIRST_ELECTION, ..ClusterOptions::default() };
+    let mut cluster = Cluster::start_with(options).unwrap();
+    cluster.reconfigure(0, NO_ELECTION).unwrap();
     wait_until("node 1 leads", || {
-        cluster.cli(&["cluster", "transfer", "1"]).expect("the CLI runs");
+        cluster.cli(&["cluster", "transfer", "1"]).unwrap();
         cluster.leader_seen_by(0) == Some(0)
-    });
+    })
+    .unwrap();
     for node in [1, 2] {
-        cluster.reconfigure(node, NO_ELECTION).expect("a node restarts");
+        cluster.reconfigure(node, NO_ELECTION).unwrap();
     }
     wait_connected(&cluster);
     cluster
 }
 
-fn wait_until(what: &str, is_done: impl Fn() -> bool) {
-    let begin = Instant::now();
-    while !is_done() {
-        assert!(begin.elapsed() < BOUND, "timed out waiting until {what}");
-        std::thread::sleep(Duration::from_millis(10));
-    }
-}
-
 fn wait_connected(cluster: &Cluster) {
     let is_connected = |node| {
-        let metrics = http_get(cluster.api(node), "/metrics").unwrap_or_default();
+        let metrics = http::get(cluster.api(node), "/metrics").unwrap_or_default();
         let is_up = |line: &&str| line.starts_with("quorate_peer_connected{") && line.ends_with(" 1");
         metrics.lines().filter(is_up).count() == 2
     };
-    wait_until("all nodes are connected", || (0..3).all(is_connected));
+    wait_until("all nodes are connected", || (0..3).all(is_connected)).unwrap();
 }
 
 /// Kills the leader three times, each time right after another node has restarted.
 fn check_kills(network: Network) {
     let mut cluster = start(network);
     for round in 0..3 {
-        let leader = cluster.leader().expect("there is a leader");
-        cluster.kill(leader).expect("the leader runs");
-        cluster.wait_leader((leader + 1) % 3, |new| new != leader).expect("the others elect a leader");
-        let created = cluster.cli(&["create", &format!("lifecycle/{round}")]).expect("the CLI runs");
+        let leader = cluster.leader().unwrap();
+        cluster.kill(leader).unwrap();
+        cluster.wait_leader((leader + 1) % 3, |new| new != leader).unwrap();
+        let created = cluster.cli(&["create", &format!("lifecycle/{round}")]).unwrap();
         assert!(created.status.success(), "{created:?}");
-        cluster.run(leader).expect("the old leader starts");
-        cluster.wait_ready(leader).expect("it follows");
+        cluster.start_node(leader).unwrap();
+        cluster.wait_ready(leader).unwrap();
         wait_connected(&cluster);
     }
 }
@@ -74,14 +65,14 @@ fn a_killed_leader_behind_a_proxy_is_replaced_without_an_election_timeout() {
 #[tokio::test(flavor = "multi_thread")]
 async fn reset_connections_cause_no_election_and_stall_no_write() {
     let cluster = start(Network::Mesh);
-    let terms = || [0, 1, 2].map(|node| cluster.metric(node, "quorate_term").expect("the node responds"));
+    let terms = || [0, 1, 2].map(|node| cluster.metric(node, "quorate_term").unwrap());
     let (before, load) = (terms(), Load::start(&cluster, 4));
     for round in 0..12 {
-        cluster.mesh().expect("there are proxies").reset(round % 3);
+        cluster.mesh().unwrap().reset(round % 3);
         load.progress(20).await;
         wait_connected(&cluster);
     }
-    let told = load.stop().await;
+    let result = load.stop().await;
     assert_eq!(terms(), before);
-    told.verify(&cluster).await;
+    result.verify(&cluster).await;
 }

@@ -4,7 +4,7 @@
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
-use quorate_e2e::{BOUND, Cluster, Options};
+use quorate_e2e::{Cluster, ClusterOptions, TIMEOUT};
 use quorate_raft::types::{GroupId, NodeId};
 use quorate_transport::Frame;
 
@@ -19,30 +19,30 @@ fn peak_memory_mib(cluster: &Cluster) -> u64 {
         let line = status.lines().find_map(|line| line.strip_prefix("VmHWM:"))?;
         line.split_whitespace().next()?.parse::<u64>().ok()
     };
-    (0..2).map(|node| peak_kib(node).expect("the kernel reports it")).sum::<u64>() / 1024
+    (0..2).map(|node| peak_kib(node).unwrap()).sum::<u64>() / 1024
 }
 
-/// Regression test: one hostile message could stop every node, or make elections impossible for ever (Q07).
+/// Regression test: one hostile message could stop every node, or make elections impossible forever (Q07).
 #[tokio::test(flavor = "multi_thread")]
-async fn no_message_of_a_hostile_member_stops_the_servers() {
+async fn a_hostile_member_cannot_stop_the_cluster() {
     let (seconds, seed) = (setting("QUORATE_HOSTILE_SECONDS", 3), setting("QUORATE_HOSTILE_SEED", 1));
-    let mut cluster = Cluster::start(3).expect("three servers start");
+    let mut cluster = Cluster::start(3).unwrap();
     let load = Load::start(&cluster, 2);
     load.progress(100).await;
-    cluster.stop(2).expect("it runs");
+    cluster.stop(2).unwrap();
     let mut hostile = Hostile::new(&cluster.peers(), stolen(&cluster.data_dir(2)));
     let look = |node: NodeId| {
-        let place = usize::try_from(node.get() - 1).expect("ids are small");
-        let metric = |name| cluster.metric(place, name).expect("the node answers");
+        let position = usize::try_from(node.get() - 1).unwrap();
+        let metric = |name| cluster.metric(position, name).unwrap();
         (metric("quorate_term"), metric("quorate_last_index"))
     };
     #[cfg(target_os = "linux")]
     let before_mib = peak_memory_mib(&cluster);
-    let refused = |node| cluster.metric(node, "quorate_peer_messages_refused_total").expect("it runs");
-    let (begin, duration) = (Instant::now(), Duration::from_secs(seconds));
+    let refused = |node| cluster.metric(node, "quorate_peer_messages_refused_total").unwrap();
+    let (start, duration) = (Instant::now(), Duration::from_secs(seconds));
     let (mut chance, mut sent) = (Chance(seed), 0);
-    while begin.elapsed() < duration || (0..2).any(|node| refused(node) == 0) {
-        assert!(begin.elapsed() < duration + BOUND, "invalid messages are not counted");
+    while start.elapsed() < duration || (0..2).any(|node| refused(node) == 0) {
+        assert!(start.elapsed() < duration + TIMEOUT, "invalid messages are not counted");
         sent += hostile.speak(look, &mut chance, Instant::now() + Duration::from_millis(500)).await;
     }
     hostile.end().await;
@@ -55,7 +55,7 @@ async fn no_message_of_a_hostile_member_stops_the_servers() {
     assert!(peak_memory_mib(&cluster) < before_mib + 512, "a peer can make a node hold too much memory");
     load.progress(100).await;
     // The cluster cannot distinguish the attacker from the node whose identity it stole, so the operator removes that node.
-    cluster.remove(2).expect("two of three nodes are a quorum");
+    cluster.remove(2).unwrap();
     load.progress(100).await;
     load.stop().await.verify(&cluster).await;
 }
@@ -63,12 +63,12 @@ async fn no_message_of_a_hostile_member_stops_the_servers() {
 /// Regression test: handshakes, checksums and decoding ran on the thread of the main loop, so heavy peer traffic delayed heartbeats (Q09).
 #[cfg(target_os = "linux")]
 #[tokio::test(flavor = "multi_thread")]
-async fn the_loop_of_a_server_does_not_read_what_peers_send() {
-    let cluster = Cluster::start_with(Options { size: 1, ..Options::default() }).expect("a server starts");
-    let process = cluster.pid(0).expect("it runs").to_string();
+async fn peer_traffic_is_not_decoded_on_the_event_loop() {
+    let cluster = Cluster::start_with(ClusterOptions { size: 1, ..ClusterOptions::default() }).unwrap();
+    let process = cluster.pid(0).unwrap().to_string();
     let owner =
         quorate_wal::RealDisk::open(cluster.data_dir(0)).and_then(|disk| quorate_wal::owner_of(&disk));
-    let name = owner.expect("it can be read").expect("the node runs").cluster;
+    let name = owner.unwrap().unwrap().cluster;
     let identity = quorate_transport::Identity {
         cluster: name,
         group: GroupId::default(),
@@ -77,14 +77,18 @@ async fn the_loop_of_a_server_does_not_read_what_peers_send() {
     };
     let hostile = Hostile::showing(&cluster.peers(), identity, |_| 7);
     let before = processor_ticks(&process, "n1 loop");
-    let (body, begun) = (Bytes::from(vec![7; 4 << 20]), Instant::now());
+    let (body, started) = (Bytes::from(vec![7; 4 << 20]), Instant::now());
     while processor_ticks(&process, "n1 links") < 20 {
-        assert!(begun.elapsed() < BOUND, "the server does not read: {:?}", hostile.links[0].1[0].status());
+        assert!(
+            started.elapsed() < TIMEOUT,
+            "the server does not read: {:?}",
+            hostile.links[0].1[0].status()
+        );
         // Send a large frame of an unknown kind. The node reads and checks the whole frame before it closes the connection.
         let _ = hostile.links[0].1[0].try_send(Frame { kind: 200, body: body.clone() });
         tokio::time::sleep(Duration::from_millis(1)).await;
     }
     let used = processor_ticks(&process, "n1 loop") - before;
-    assert!(used < 20, "the loop has used {used} hundredths of a second meanwhile");
+    assert!(used < 20, "the loop has used {used} clock ticks of CPU time");
     hostile.end().await;
 }

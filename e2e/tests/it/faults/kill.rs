@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 use quorate_e2e::Cluster;
 
 use crate::workload::load::Load;
-use crate::workload::random::setting;
+use crate::workload::random::{Random, env_number};
 
 /// The number of clients; each has its own instance.
 const CLIENTS: usize = 16;
@@ -16,34 +16,33 @@ const MIN_KILLS: usize = 5;
 const MIN_ACKNOWLEDGED: usize = 100;
 
 #[tokio::test(flavor = "multi_thread")]
-async fn every_acknowledged_proposal_survives_random_kills_exactly_once_on_every_node() {
-    let mut cluster = Cluster::start(3).expect("three servers start");
+async fn acknowledged_writes_survive_random_kills() {
+    let mut cluster = Cluster::start(3).unwrap();
     let load = Load::start(&cluster, CLIENTS);
 
-    let long = setting("E2E_LONG").map_or(Duration::from_secs(20), |long| Duration::from_secs(60 * long));
+    let long = env_number("E2E_LONG").map_or(Duration::from_secs(20), |long| Duration::from_secs(60 * long));
     let mut kills = 0;
     let killing = tokio::task::spawn_blocking(move || {
-        let begin = Instant::now();
+        let start = Instant::now();
         // The seed fixes which nodes are killed and the pauses between kills. Runs still differ, because the timing of real processes varies.
-        let mut random = 0x9E37_79B9_7F4A_7C15_u64;
-        // On a slow computer, the loop runs longer than planned, until it has killed a node `MIN_KILLS` times.
-        while begin.elapsed() < long || kills < MIN_KILLS {
-            random = random.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1_442_695_040_888_963_407);
-            let victim = usize::try_from(random >> 33).expect("31 bits") % 3;
-            cluster.kill(victim).expect("every node runs");
+        let mut random = Random::new(1);
+        // On a slow host, the loop runs longer than planned, until it has killed a node `MIN_KILLS` times.
+        while start.elapsed() < long || kills < MIN_KILLS {
+            let victim = random.below(3);
+            cluster.kill(victim).unwrap();
             kills += 1;
-            std::thread::sleep(Duration::from_millis(200 + (random >> 40) % 1_500));
-            cluster.run(victim).expect("a killed node starts again");
-            cluster.wait_ready(victim).expect("a killed node gets ready again");
+            std::thread::sleep(Duration::from_millis(200 + random.below(1_500) as u64));
+            cluster.start_node(victim).unwrap();
+            cluster.wait_ready(victim).unwrap();
         }
         (cluster, kills)
     });
-    let (cluster, kills) = killing.await.expect("the killer does not panic");
+    let (cluster, kills) = killing.await.unwrap();
     // With all nodes back, the cluster continues.
     load.progress(MIN_ACKNOWLEDGED).await;
-    let told = load.stop().await;
-    let total = told.total();
+    let result = load.stop().await;
+    let total = result.total();
     println!("{kills} kills, {total} proposals acknowledged");
-    assert!(total >= MIN_ACKNOWLEDGED, "a test that met nothing proves nothing: {total} acknowledged");
-    told.verify(&cluster).await;
+    assert!(total >= MIN_ACKNOWLEDGED, "too few writes for a meaningful test: {total} acknowledged");
+    result.verify(&cluster).await;
 }

@@ -1,29 +1,30 @@
-//! Lost packets, with each node in its own network namespace: connections that hang and are never closed,
-//! lost answers, links that lose a part of the packets.
+//! Packet loss between network namespaces: half-open connections, lost responses and lossy links.
 
 use std::io::{ErrorKind, Read, Write};
 use std::net::{SocketAddr, TcpStream};
 use std::time::{Duration, Instant};
 
-use quorate_e2e::fault::net::{Party, Place, enclosed};
-use quorate_e2e::{BOUND, Cluster, Network, http_get};
+use quorate_e2e::fault::net::{Host, Namespaces, enter_namespaces};
+use quorate_e2e::{Cluster, Network, TIMEOUT, http};
 
-use crate::faults::single_node::{FEW, Heal, causes_no_delay, loaded, replaced_when, three, verify};
+use crate::faults::single_node::{
+    FEW_WRITES, Heal, check_leader_is_replaced, check_slow_follower, start_load, three_nodes, verify,
+};
 
 /// Runs the calling test again in a child process, inside new Linux namespaces. Only the child executes `body`. `test` is the full name of the test.
-pub(crate) fn alone<F: Future<Output = ()>>(test: &str, body: impl FnOnce() -> F) {
-    match enclosed(test).expect("the test starts again") {
-        Place::Inside => {
-            let long = Duration::from_secs(60 * crate::workload::random::setting("E2E_LONG").unwrap_or(0));
+pub(crate) fn run_isolated<F: Future<Output = ()>>(test: &str, body: impl FnOnce() -> F) {
+    match enter_namespaces(test).unwrap() {
+        Namespaces::Inside => {
+            let long = Duration::from_secs(60 * crate::workload::random::env_number("E2E_LONG").unwrap_or(0));
             let bounded = async { tokio::time::timeout(MAX_RUN + long, body()).await };
-            let ended = tokio::runtime::Runtime::new().expect("a runtime").block_on(bounded);
-            ended.expect("a run inside namespaces ends within its bound");
+            let ended = tokio::runtime::Runtime::new().unwrap().block_on(bounded);
+            ended.unwrap();
         }
-        Place::Outside(output) => {
+        Namespaces::Outside(output) => {
             let (out, err) =
                 (String::from_utf8_lossy(&output.stdout), String::from_utf8_lossy(&output.stderr));
             println!("{out}\n{err}");
-            assert!(output.status.success(), "inside it failed: {}", output.status);
+            assert!(output.status.success(), "the test failed inside its namespaces: {}", output.status);
             assert!(out.contains("1 passed"), "no test of this name ran inside");
         }
     }
@@ -33,217 +34,189 @@ pub(crate) fn alone<F: Future<Output = ()>>(test: &str, body: impl FnOnce() -> F
 const MAX_RUN: Duration = Duration::from_secs(20 * 60);
 
 /// Sends an HTTP request that creates the instance `id` over an open connection.
-fn wish(stream: &mut TcpStream, id: &str) {
+fn send_create(stream: &mut TcpStream, id: &str) {
     let body = format!("{{\"id\":\"{id}\"}}");
     let head = format!(
         "POST /v1/machines/lifecycle/instances HTTP/1.1\r\nHost: {}\r\nContent-Type: application/json\r\nContent-Length: {}\r\n\r\n",
-        stream.peer_addr().expect("it is connected"),
+        stream.peer_addr().unwrap(),
         body.len()
     );
     // Head and body go in one write: Nagle's algorithm would delay a second small packet until the first is acknowledged.
-    stream.write_all((head + &body).as_bytes()).expect("it is sent");
+    stream.write_all((head + &body).as_bytes()).unwrap();
 }
 
 /// Reads the status line of an HTTP response.
-fn answered(stream: &mut TcpStream) -> String {
-    stream.set_read_timeout(Some(BOUND)).expect("a time");
-    let mut answer = Vec::new();
-    while !answer.ends_with(b"\r\n") {
+fn read_status_line(stream: &mut TcpStream) -> String {
+    stream.set_read_timeout(Some(TIMEOUT)).unwrap();
+    let mut response = Vec::new();
+    while !response.ends_with(b"\r\n") {
         let mut byte = [0];
-        stream.read_exact(&mut byte).expect("an answer");
-        answer.push(byte[0]);
+        stream.read_exact(&mut byte).unwrap();
+        response.push(byte[0]);
     }
-    String::from_utf8(answer).expect("HTTP")
+    String::from_utf8(response).unwrap()
 }
 
-fn silent(stream: &mut TcpStream) -> bool {
-    stream.set_nonblocking(true).expect("it can be asked");
-    let answer = stream.read(&mut [0]);
-    stream.set_nonblocking(false).expect("it can be asked");
-    answer.is_err_and(|error| error.kind() == ErrorKind::WouldBlock)
+fn is_silent(stream: &mut TcpStream) -> bool {
+    stream.set_nonblocking(true).unwrap();
+    let response = stream.read(&mut [0]);
+    stream.set_nonblocking(false).unwrap();
+    response.is_err_and(|error| error.kind() == ErrorKind::WouldBlock)
 }
 
 fn exists(cluster: &Cluster, node: usize, id: &str) -> bool {
     let path = format!("/v1/machines/lifecycle/instances/{id}");
-    http_get(cluster.api(node), &path).expect("this node answers").starts_with("HTTP/1.1 200")
+    http::get(cluster.api(node), &path).unwrap().starts_with("HTTP/1.1 200")
 }
 
 /// Checks the test network itself: packets are lost in one direction only, the sender gets no error, and TCP retransmits after the fault.
 #[test]
 #[ignore = "needs network namespaces and iproute2"]
-fn what_the_network_loses_hangs_in_one_direction_only_and_is_sent_again() {
-    alone(
-        "faults::packet_loss::what_the_network_loses_hangs_in_one_direction_only_and_is_sent_again",
-        || async {
-            let cluster = three(Network::Net);
-            let net = cluster.net().expect("it has one");
-            let address: SocketAddr = cluster.api(0).parse().expect("an address");
-            let connect = |patience| TcpStream::connect_timeout(&address, patience);
-            let mut first = connect(BOUND).expect("it listens");
+fn packets_are_dropped_one_way_and_retransmitted() {
+    run_isolated("faults::packet_loss::packets_are_dropped_one_way_and_retransmitted", || async {
+        let cluster = three_nodes(Network::Net);
+        let net = cluster.net().unwrap();
+        let address: SocketAddr = cluster.api(0).parse().unwrap();
+        let connect = |timeout| TcpStream::connect_timeout(&address, timeout);
+        let mut first = connect(TIMEOUT).unwrap();
 
-            net.lose(Party::Node(0), Party::Test).expect("a rule");
-            wish(&mut first, "unheard");
-            let begin = Instant::now();
-            while !exists(&cluster, 1, "unheard") {
-                assert!(begin.elapsed() < BOUND, "the wish must get through: only answers are lost");
-            }
-            assert!(silent(&mut first), "the answer is lost");
-            let refused = connect(Duration::from_millis(500)).expect_err("the first packet gets no answer");
-            assert_eq!(refused.kind(), ErrorKind::TimedOut, "a lost packet is no refusal");
-            cluster.heal().expect("it heals");
-            assert!(answered(&mut first).contains("201"), "it is sent again");
+        net.drop_packets(Host::Node(0), Host::Test).unwrap();
+        send_create(&mut first, "response-lost");
+        let start = Instant::now();
+        while !exists(&cluster, 1, "response-lost") {
+            assert!(start.elapsed() < TIMEOUT, "the request must arrive; only responses are dropped");
+        }
+        assert!(is_silent(&mut first), "the response is dropped");
+        let refused = connect(Duration::from_millis(500)).unwrap_err();
+        assert_eq!(refused.kind(), ErrorKind::TimedOut, "a dropped packet must not look like a refusal");
+        cluster.heal().unwrap();
+        assert!(read_status_line(&mut first).contains("201"), "TCP retransmits");
 
-            // Open the second connection just before its use, because a node closes idle connections.
-            let mut second = connect(BOUND).expect("it listens");
-            net.lose(Party::Test, Party::Node(0)).expect("a rule");
-            wish(&mut second, "unsaid");
-            let other: SocketAddr = cluster.api(1).parse().expect("an address");
-            let mut third = TcpStream::connect(other).expect("it listens");
-            wish(&mut third, "said");
-            assert!(answered(&mut third).contains("201"), "the others serve");
-            assert!(!exists(&cluster, 1, "unsaid"), "the wish is lost");
-            cluster.heal().expect("it heals");
-            assert!(answered(&mut second).contains("201"), "it is sent again");
-            assert!(exists(&cluster, 1, "unsaid"));
-        },
-    );
+        // Open the second connection just before its use, because a node closes idle connections.
+        let mut second = connect(TIMEOUT).unwrap();
+        net.drop_packets(Host::Test, Host::Node(0)).unwrap();
+        send_create(&mut second, "request-lost");
+        let other: SocketAddr = cluster.api(1).parse().unwrap();
+        let mut third = TcpStream::connect(other).unwrap();
+        send_create(&mut third, "delivered");
+        assert!(read_status_line(&mut third).contains("201"), "the other nodes still serve");
+        assert!(!exists(&cluster, 1, "request-lost"), "the request is dropped");
+        cluster.heal().unwrap();
+        assert!(read_status_line(&mut second).contains("201"), "TCP retransmits");
+        assert!(exists(&cluster, 1, "request-lost"));
+    });
 }
 
 #[test]
 #[ignore = "needs network namespaces and iproute2"]
-fn a_leader_whose_packets_all_vanish_is_replaced_and_nothing_acknowledged_is_lost() {
-    alone(
-        "faults::packet_loss::a_leader_whose_packets_all_vanish_is_replaced_and_nothing_acknowledged_is_lost",
-        || async {
-            let vanish = |cluster: &Cluster, leader| {
-                let net = cluster.net().expect("it has one");
-                net.lose_from(leader).and_then(|()| net.lose_to(leader)).expect("rules");
-            };
-            replaced_when(three(Network::Net), vanish).await;
-        },
-    );
+fn a_partitioned_leader_is_replaced() {
+    run_isolated("faults::packet_loss::a_partitioned_leader_is_replaced", || async {
+        let partition = |cluster: &Cluster, leader| {
+            let net = cluster.net().unwrap();
+            net.drop_from(leader).and_then(|()| net.drop_to(leader)).unwrap();
+        };
+        check_leader_is_replaced(three_nodes(Network::Net), partition).await;
+    });
 }
 
 #[test]
 #[ignore = "needs network namespaces and iproute2"]
-fn a_leader_whose_sent_packets_vanish_is_replaced_and_nothing_acknowledged_is_lost() {
-    alone(
-        "faults::packet_loss::a_leader_whose_sent_packets_vanish_is_replaced_and_nothing_acknowledged_is_lost",
-        || async {
-            let vanish = |cluster: &Cluster, leader| {
-                cluster.net().expect("it has one").lose_from(leader).expect("rules")
-            };
-            replaced_when(three(Network::Net), vanish).await;
-        },
-    );
+fn a_leader_that_cannot_send_is_replaced() {
+    run_isolated("faults::packet_loss::a_leader_that_cannot_send_is_replaced", || async {
+        let partition = |cluster: &Cluster, leader| cluster.net().unwrap().drop_from(leader).unwrap();
+        check_leader_is_replaced(three_nodes(Network::Net), partition).await;
+    });
 }
 
 #[test]
 #[ignore = "needs network namespaces and iproute2"]
-fn a_leader_that_no_packet_reaches_is_replaced_and_nothing_acknowledged_is_lost() {
-    alone(
-        "faults::packet_loss::a_leader_that_no_packet_reaches_is_replaced_and_nothing_acknowledged_is_lost",
-        || async {
-            let vanish = |cluster: &Cluster, leader| {
-                cluster.net().expect("it has one").lose_to(leader).expect("rules")
-            };
-            replaced_when(three(Network::Net), vanish).await;
-        },
-    );
+fn a_leader_that_cannot_receive_is_replaced() {
+    run_isolated("faults::packet_loss::a_leader_that_cannot_receive_is_replaced", || async {
+        let partition = |cluster: &Cluster, leader| cluster.net().unwrap().drop_to(leader).unwrap();
+        check_leader_is_replaced(three_nodes(Network::Net), partition).await;
+    });
 }
 
-/// All answers of the leader to clients are lost, but the nodes reach each other: each proposal is applied, and no
-/// client gets the answer. The clients use the other nodes, and their retries are not applied again.
+/// The leader applies proposals, but its responses to clients are dropped. The clients retry on
+/// other nodes, and nothing is applied twice.
 #[test]
 #[ignore = "needs network namespaces and iproute2"]
-fn clients_that_hear_no_answer_of_the_leader_go_on_elsewhere_and_nothing_is_repeated() {
-    alone(
-        "faults::packet_loss::clients_that_hear_no_answer_of_the_leader_go_on_elsewhere_and_nothing_is_repeated",
-        || async {
-            let cluster = three(Network::Net);
-            let (load, leader) = loaded(&cluster).await;
-            cluster.net().expect("it has one").lose(Party::Node(leader), Party::Test).expect("a rule");
-            load.progress(FEW).await;
-            let other = (leader + 1) % 3;
-            println!("node {} led, now {:?}", leader + 1, cluster.leader_seen_by(other).map(|node| node + 1));
-            cluster.heal().expect("it heals");
-            verify(&cluster, load).await;
-        },
-    );
+fn lost_responses_cause_no_duplicates() {
+    run_isolated("faults::packet_loss::lost_responses_cause_no_duplicates", || async {
+        let cluster = three_nodes(Network::Net);
+        let (load, leader) = start_load(&cluster).await;
+        cluster.net().unwrap().drop_packets(Host::Node(leader), Host::Test).unwrap();
+        load.progress(FEW_WRITES).await;
+        let other = (leader + 1) % 3;
+        println!("node {} led, now {:?}", leader + 1, cluster.leader_seen_by(other).map(|node| node + 1));
+        cluster.heal().unwrap();
+        verify(&cluster, load).await;
+    });
 }
 
 /// Packets between the leader and a follower are lost until their TCP connections time out. The nodes reconnect when the network works again.
 #[test]
 #[ignore = "needs network namespaces and iproute2"]
-fn a_follower_that_vanishes_for_the_leader_holds_up_nobody_and_its_dead_connections_are_made_anew() {
-    alone(
-        "faults::packet_loss::a_follower_that_vanishes_for_the_leader_holds_up_nobody_and_its_dead_connections_are_made_anew",
-        || async {
-            let slow = |cluster: &Cluster, leader: usize, follower: usize| {
-                let net = cluster.net().expect("it has one");
-                net.lose(Party::Node(leader), Party::Node(follower)).expect("a rule");
-                net.lose(Party::Node(follower), Party::Node(leader)).expect("a rule");
-                Box::new(move |cluster: &Cluster| {
-                    cluster.wait_log(leader, "timed out").expect("it notices");
-                    cluster.heal().expect("it heals");
-                }) as Heal
-            };
-            causes_no_delay(three(Network::Net), slow).await;
-        },
-    );
+fn dead_peer_connections_time_out_and_reconnect() {
+    run_isolated("faults::packet_loss::dead_peer_connections_time_out_and_reconnect", || async {
+        let slow = |cluster: &Cluster, leader: usize, follower: usize| {
+            let net = cluster.net().unwrap();
+            net.drop_packets(Host::Node(leader), Host::Node(follower)).unwrap();
+            net.drop_packets(Host::Node(follower), Host::Node(leader)).unwrap();
+            Box::new(move |cluster: &Cluster| {
+                cluster.wait_log(leader, "timed out").unwrap();
+                cluster.heal().unwrap();
+            }) as Heal
+        };
+        check_slow_follower(three_nodes(Network::Net), slow).await;
+    });
 }
 
 /// A node is killed while the network drops its packets, so its peers never see its connections close. The restarted node must still rejoin.
 #[test]
 #[ignore = "needs network namespaces and iproute2"]
-fn a_node_that_is_killed_and_started_again_while_its_packets_vanish_comes_back() {
-    alone(
-        "faults::packet_loss::a_node_that_is_killed_and_started_again_while_its_packets_vanish_comes_back",
-        || async {
-            let mut cluster = three(Network::Net);
-            let (load, leader) = loaded(&cluster).await;
-            let net = cluster.net().expect("it has one");
-            net.lose_from(leader).and_then(|()| net.lose_to(leader)).expect("rules");
-            cluster.kill(leader).expect("it runs");
-            let other = (leader + 1) % 3;
-            cluster.wait_leader(other, |new| new != leader).expect("another node leads");
-            load.progress(FEW).await;
-            cluster.run(leader).expect("it starts again");
-            load.progress(FEW).await;
-            cluster.heal().expect("it heals");
-            cluster.wait_ready(leader).expect("it gets ready");
-            verify(&cluster, load).await;
-        },
-    );
+fn a_node_restarted_during_a_partition_rejoins() {
+    run_isolated("faults::packet_loss::a_node_restarted_during_a_partition_rejoins", || async {
+        let mut cluster = three_nodes(Network::Net);
+        let (load, leader) = start_load(&cluster).await;
+        let net = cluster.net().unwrap();
+        net.drop_from(leader).and_then(|()| net.drop_to(leader)).unwrap();
+        cluster.kill(leader).unwrap();
+        let other = (leader + 1) % 3;
+        cluster.wait_leader(other, |new| new != leader).unwrap();
+        load.progress(FEW_WRITES).await;
+        cluster.start_node(leader).unwrap();
+        load.progress(FEW_WRITES).await;
+        cluster.heal().unwrap();
+        cluster.wait_ready(leader).unwrap();
+        verify(&cluster, load).await;
+    });
 }
 
 /// The link to one follower carries 256 kilobits per second and drops the packets above that rate.
 #[test]
 #[ignore = "needs network namespaces and iproute2"]
-fn a_link_to_one_follower_that_loses_packets_holds_up_nobody_and_it_catches_up() {
-    alone(
-        "faults::packet_loss::a_link_to_one_follower_that_loses_packets_holds_up_nobody_and_it_catches_up",
-        || async {
-            let slow = |cluster: &Cluster, _: usize, follower: usize| {
-                cluster.net().expect("it has one").narrow(follower, 256).expect("a queue");
-                Box::new(move |cluster: &Cluster| {
-                    let (begin, net) = (Instant::now(), cluster.net().expect("it has one"));
-                    // On a slow machine, the test's traffic may not saturate the link. So halve the link's bandwidth repeatedly until it drops packets.
-                    let mut kilobits = 256;
-                    let dropped = loop {
-                        std::thread::sleep(Duration::from_millis(200));
-                        match net.dropped(follower).expect("a count") {
-                            0 => assert!(begin.elapsed() < BOUND, "a link that loses nothing proves nothing"),
-                            dropped => break dropped,
-                        }
-                        kilobits = (kilobits / 2).max(8);
-                        net.narrow(follower, kilobits).expect("a queue");
-                    };
-                    println!("{dropped} packets were lost");
-                    cluster.heal().expect("it heals");
-                }) as Heal
-            };
-            causes_no_delay(three(Network::Net), slow).await;
-        },
-    );
+fn a_lossy_follower_link_does_not_delay_commits() {
+    run_isolated("faults::packet_loss::a_lossy_follower_link_does_not_delay_commits", || async {
+        let slow = |cluster: &Cluster, _: usize, follower: usize| {
+            cluster.net().unwrap().limit_with_loss(follower, 256).unwrap();
+            Box::new(move |cluster: &Cluster| {
+                let (start, net) = (Instant::now(), cluster.net().unwrap());
+                // On a slow host, the test's traffic may not saturate the link. So halve the link's bandwidth repeatedly until it drops packets.
+                let mut kilobits = 256;
+                let dropped = loop {
+                    std::thread::sleep(Duration::from_millis(200));
+                    match net.dropped(follower).unwrap() {
+                        0 => assert!(start.elapsed() < TIMEOUT, "no packet was dropped"),
+                        dropped => break dropped,
+                    }
+                    kilobits = (kilobits / 2).max(8);
+                    net.limit_with_loss(follower, kilobits).unwrap();
+                };
+                println!("{dropped} packets were lost");
+                cluster.heal().unwrap();
+            }) as Heal
+        };
+        check_slow_follower(three_nodes(Network::Net), slow).await;
+    });
 }

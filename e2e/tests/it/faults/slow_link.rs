@@ -12,12 +12,12 @@ use quorate_api::instance::CreateInstance;
 use quorate_api::outcome::Outcome;
 use quorate_api::proposal::Propose;
 use quorate_client::{Client, random_id};
-use quorate_e2e::{Cluster, Network, Options, http_get};
+use quorate_e2e::{Cluster, ClusterOptions, Network, http};
 
-use crate::faults::packet_loss::alone;
+use crate::faults::packet_loss::run_isolated;
 use crate::workload::history::EVENTS;
-use crate::workload::load::{connect_patiently, with_key};
-use crate::workload::random::setting;
+use crate::workload::load::{connect_with_retries, with_key};
+use crate::workload::random::env_number;
 
 const SETTINGS: &str =
     "[limits]\nmax_command_bytes = \"64KiB\"\nsegment_bytes = \"1MiB\"\nmin_snapshot_log_bytes = \"2MiB\"\n";
@@ -26,92 +26,93 @@ const OBJECT_BYTES: usize = 48 << 10;
 /// The size limit of the server's change feed, in bytes.
 const MAX_FEED_BYTES: u64 = 64 << 20;
 /// The number of clients that create the instances.
-const MAKERS: usize = 8;
+const WRITERS: usize = 8;
 /// The size of the state if `E2E_STATE_MB` is not set.
 const SHORT_MIB: u64 = 8;
 
 #[test]
 #[ignore = "needs network namespaces and iproute2"]
-fn a_new_node_gets_a_large_state_over_a_narrow_link_once_although_its_leaders_go() {
-    alone(
-        "faults::slow_link::a_new_node_gets_a_large_state_over_a_narrow_link_once_although_its_leaders_go",
-        || async {
-            let mib = setting("E2E_STATE_MB").unwrap_or(SHORT_MIB);
-            joins_behind_a_narrow_link(mib << 20, if mib > SHORT_MIB { 10_000 } else { 5_000 }).await;
-        },
-    );
+fn a_snapshot_transfer_resumes_across_leader_changes() {
+    run_isolated("faults::slow_link::a_snapshot_transfer_resumes_across_leader_changes", || async {
+        let mib = env_number("E2E_STATE_MB").unwrap_or(SHORT_MIB);
+        join_over_slow_link(mib << 20, if mib > SHORT_MIB { 10_000 } else { 5_000 }).await;
+    });
 }
 
-async fn joins_behind_a_narrow_link(bytes: u64, kilobits: u32) {
-    let options = Options { network: Network::Net, joiners: 1, settings: SETTINGS, ..Options::default() };
-    let mut cluster = Cluster::start_with(options).expect("three servers start");
-    make_state(&cluster, usize::try_from(bytes).expect("it fits") / OBJECT_BYTES).await;
-    let giver = cluster.leader().expect("a node leads");
-    snapshot_holds_it_all(&cluster, giver).await;
-    let near = connect_patiently(&cluster.endpoints());
-    let quiet = Pulse::start(near.clone(), "quiet");
+async fn join_over_slow_link(bytes: u64, kilobits: u32) {
+    let options =
+        ClusterOptions { network: Network::Net, joiners: 1, settings: SETTINGS, ..ClusterOptions::default() };
+    let mut cluster = Cluster::start_with(options).unwrap();
+    make_state(&cluster, usize::try_from(bytes).unwrap() / OBJECT_BYTES).await;
+    let first_leader = cluster.leader().unwrap();
+    force_snapshot(&cluster, first_leader).await;
+    let near = connect_with_retries(&cluster.endpoints());
+    let quiet = LatencyProbe::start(near.clone(), "quiet");
     tokio::time::sleep(Duration::from_secs(3)).await;
     let quiet = quiet.stop().await;
 
-    let far = cluster.size();
-    cluster.net().expect("it has one").limit(far, kilobits).expect("its link is narrow");
-    let begin = Instant::now();
-    assert_eq!(cluster.begin_join((giver + 1) % 3).expect("a fourth node joins"), far);
-    let pulse = Pulse::start(near, "busy");
+    let joiner = cluster.size();
+    cluster.net().unwrap().limit(joiner, kilobits).unwrap();
+    let start = Instant::now();
+    assert_eq!(cluster.start_join((first_leader + 1) % 3).unwrap(), joiner);
+    let probe = LatencyProbe::start(near, "busy");
     let (mut at_kill, mut at_transfer, mut at_vote) = (None, None, None);
     let mut memory_kib = [0; 4];
-    while metric(&cluster, far, "quorate_snapshots_installed_total") == 0 || !caught_up(&cluster, far) {
-        let patience = Duration::from_secs(60 + 3 * bytes / (125 * u64::from(kilobits)));
-        assert!(begin.elapsed() < patience, "it does not get there");
+    while metric(&cluster, joiner, "quorate_snapshots_installed_total") == 0 || !caught_up(&cluster, joiner) {
+        let timeout = Duration::from_secs(60 + 3 * bytes / (125 * u64::from(kilobits)));
+        assert!(start.elapsed() < timeout, "the new node did not catch up in time");
         for (node, most) in memory_kib.iter_mut().enumerate() {
-            *most = memory_of(cluster.pid(node).expect("it runs")).max(*most);
+            *most = memory_of(cluster.pid(node).unwrap()).max(*most);
         }
-        let received = metric(&cluster, far, "quorate_snapshot_received_bytes_total");
+        let received = metric(&cluster, joiner, "quorate_snapshot_received_bytes_total");
         if at_kill.is_none() && received > bytes / 4 {
-            cluster.kill(giver).expect("it ran");
-            let other = (giver + 1) % 3;
-            cluster.wait_leader(other, |leader| leader != giver).expect("another one leads");
-            // Does not wait until the node is ready: on a slow machine the snapshot transfer would be complete by then.
-            cluster.run(giver).expect("it starts again");
+            cluster.kill(first_leader).unwrap();
+            let other = (first_leader + 1) % 3;
+            cluster.wait_leader(other, |leader| leader != first_leader).unwrap();
+            // Does not wait until the node is ready: on a slow host the snapshot transfer would be complete by then.
+            cluster.start_node(first_leader).unwrap();
             at_kill = Some(received);
         }
         if at_transfer.is_none() && received > bytes / 2 {
-            let leader = cluster.leader().expect("a node leads");
+            let leader = cluster.leader().unwrap();
             // The leadership does not go to the restarted node, because it may still lack many entries.
             let others = [1, 2].map(|step| (leader + step) % 3);
-            let to = others.into_iter().find(|node| *node != giver).expect("there are two") + 1;
-            let output = cluster.cli(&["cluster", "transfer", &to.to_string()]).expect("it runs");
+            let to = others.into_iter().find(|node| *node != first_leader).unwrap() + 1;
+            let output = cluster.cli(&["cluster", "transfer", &to.to_string()]).unwrap();
             println!("asked to hand over to node {to}: {:?}", output.status.code());
-            at_transfer = (cluster.leader().expect("a node leads") != leader).then_some(received);
+            at_transfer = (cluster.leader().unwrap() != leader).then_some(received);
         }
         tokio::time::sleep(Duration::from_millis(200)).await;
     }
-    let took = begin.elapsed();
+    let took = start.elapsed();
     while at_vote.is_none() {
-        assert!(begin.elapsed() < took + Duration::from_secs(60), "it becomes no voter");
-        at_vote = is_voter(&cluster, far).then(|| begin.elapsed());
+        assert!(start.elapsed() < took + Duration::from_secs(60), "the new node did not become a voter");
+        at_vote = is_voter(&cluster, joiner).then(|| start.elapsed());
     }
-    cluster.wait_ready(giver).expect("it is back");
-    let busy = pulse.stop().await;
-    let got = metric(&cluster, far, "quorate_snapshot_received_bytes_total");
-    let sent = cluster.net().expect("it has one").sent_bytes(far).expect("it is counted");
+    cluster.wait_ready(first_leader).unwrap();
+    let busy = probe.stop().await;
+    let got = metric(&cluster, joiner, "quorate_snapshot_received_bytes_total");
+    let sent = cluster.net().unwrap().sent_bytes(joiner).unwrap();
     println!(
         "state of {bytes} bytes over {kilobits} kbit/s: {got} bytes of snapshot came in {took:?}; the node votes after {at_vote:?}"
     );
     println!("the link carried {sent} bytes, {:.3} of that", sent as f64 / got as f64);
     println!(
-        "the leader was killed when {at_kill:?} bytes had come, the next one handed over at {at_transfer:?}"
+        "the leader was killed when {at_kill:?} bytes had arrived, the next one handed over at {at_transfer:?}"
     );
     println!("proposals meanwhile: {busy}; before: {quiet}");
-    println!("most memory of each node: {memory_kib:?} KiB");
-    println!("the longest that apply stood for a snapshot: {} us", stood_us(&cluster));
-    assert!(at_kill.is_some() && at_transfer.is_some(), "the leader changed twice on the way");
-    let installed = metric(&cluster, far, "quorate_snapshots_installed_total");
-    // On a slow machine the log may grow so much during the transfer that the node needs a second snapshot.
+    println!("peak memory per node: {memory_kib:?} KiB");
+    println!("longest pause of apply for a snapshot: {} us", longest_snapshot_pause_us(&cluster));
+    assert!(at_kill.is_some() && at_transfer.is_some(), "the leader must change twice during the transfer");
+    let installed = metric(&cluster, joiner, "quorate_snapshots_installed_total");
+    // On a slow host the log may grow so much during the transfer that the node needs a second snapshot.
     assert!(installed <= 2, "{installed} snapshots were installed");
-    assert!(got < installed * max_snapshot_bytes(bytes), "too much: {got} bytes for {installed}");
+    assert!(
+        got < installed * max_snapshot_bytes(bytes),
+        "too much was received: {got} bytes for {installed}"
+    );
     assert!(got + got / 50 > bytes, "the whole state came as a snapshot: {got} of {bytes}");
-    assert!(sent < got + got / 5, "what has come does not come again: {sent} for {got}");
+    assert!(sent < got + got / 5, "data was transferred twice: {sent} for {got}");
     assert_eq!(busy.failed, 0, "no request fails");
     let most = memory_kib.into_iter().max().unwrap_or(0) << 10;
     assert!(most < 4 * bytes + (400 << 20), "memory is bounded: {most}");
@@ -125,8 +126,9 @@ fn max_snapshot_bytes(bytes: u64) -> u64 {
 /// Creates `count` instances, each with a large payload in its history.
 async fn make_state(cluster: &Cluster, count: usize) {
     let next = Arc::new(AtomicUsize::new(0));
-    let makers = (0..MAKERS).map(|_| {
-        let (client, next, propose) = (connect_patiently(&cluster.endpoints()), Arc::clone(&next), large());
+    let writers = (0..WRITERS).map(|_| {
+        let (client, next, propose) =
+            (connect_with_retries(&cluster.endpoints()), Arc::clone(&next), large());
         tokio::spawn(async move {
             loop {
                 let number = next.fetch_add(1, Ordering::Relaxed);
@@ -136,37 +138,40 @@ async fn make_state(cluster: &Cluster, count: usize) {
                 let id = format!("large-{number}");
                 let create = CreateInstance { id: Some(id.clone()), ..CreateInstance::default() };
                 let created = client.create("lifecycle", &create, &with_key(format!("create-{id}"))).await;
-                created.expect("the cluster serves");
+                created.unwrap();
                 let moved = client.propose("lifecycle", &id, &propose, &with_key(format!("move-{id}"))).await;
-                moved.expect("the cluster serves");
+                moved.unwrap();
             }
         })
     });
-    for maker in makers.collect::<Vec<_>>() {
-        maker.await.expect("no maker panics");
+    for writer in writers.collect::<Vec<_>>() {
+        writer.await.unwrap();
     }
 }
 
 /// Makes `node` take a snapshot that covers all instances. To trigger the snapshot, fills the log with large proposals that are rejected.
-async fn snapshot_holds_it_all(cluster: &Cluster, node: usize) {
+async fn force_snapshot(cluster: &Cluster, node: usize) {
     let made = metric(cluster, node, "quorate_commit_index");
-    let begun = || cluster.said(node).expect("it runs").matches("stood_us=").count() as u64;
+    let started = || cluster.log_text(node).unwrap().matches("stood_us=").count() as u64;
     while metric(cluster, node, "quorate_snapshot_index") < made {
-        if begun() > metric(cluster, node, "quorate_snapshots_taken_total") {
+        if started() > metric(cluster, node, "quorate_snapshots_taken_total") {
             tokio::time::sleep(Duration::from_millis(20)).await;
             continue;
         }
-        let fillers = (0..MAKERS).map(|_| {
-            let (client, propose) = (connect_patiently(&cluster.endpoints()), large());
+        let fillers = (0..WRITERS).map(|_| {
+            let (client, propose) = (connect_with_retries(&cluster.endpoints()), large());
             tokio::spawn(async move {
                 let options = with_key(format!("fill-{:x}", random_id()));
-                let answer = client.propose("lifecycle", "missing", &propose, &options).await;
-                let told = answer.expect("the cluster serves");
-                assert!(matches!(told.outcome, Outcome::Rejected(_)), "there is no such instance: {told:?}");
+                let response = client.propose("lifecycle", "missing", &propose, &options).await;
+                let value = response.unwrap();
+                assert!(
+                    matches!(value.outcome, Outcome::Rejected(_)),
+                    "there is no such instance: {value:?}"
+                );
             })
         });
         for filler in fillers.collect::<Vec<_>>() {
-            filler.await.expect("no filler panics");
+            filler.await.unwrap();
         }
     }
 }
@@ -178,47 +183,47 @@ fn large() -> Propose {
 }
 
 /// Sends one proposal after the other and measures them.
-struct Pulse {
+struct LatencyProbe {
     stop: Arc<AtomicBool>,
-    beat: tokio::task::JoinHandle<Beat>,
+    latencies: tokio::task::JoinHandle<Latencies>,
 }
 
 /// The durations of proposals.
-struct Beat {
+struct Latencies {
     took: Vec<Duration>,
     failed: usize,
 }
 
-impl Pulse {
-    fn start(client: Client, name: &'static str) -> Pulse {
+impl LatencyProbe {
+    fn start(client: Client, name: &'static str) -> LatencyProbe {
         let stop = Arc::new(AtomicBool::new(false));
         let stopped = Arc::clone(&stop);
-        let beat = tokio::spawn(async move {
-            let (mut beat, mut number) = (Beat { took: Vec::new(), failed: 0 }, 0);
+        let latencies = tokio::spawn(async move {
+            let (mut latencies, mut number) = (Latencies { took: Vec::new(), failed: 0 }, 0);
             while !stopped.load(Ordering::Relaxed) {
                 number += 1;
                 let create =
                     CreateInstance { id: Some(format!("{name}-{number}")), ..CreateInstance::default() };
                 // The request has a key, so that the client can retry it if its node is killed.
-                let (begin, options) = (Instant::now(), with_key(format!("{name}-{number}")));
-                let answer = client.create("lifecycle", &create, &options).await;
-                beat.took.push(begin.elapsed());
-                beat.failed += usize::from(answer.is_err());
+                let (start, options) = (Instant::now(), with_key(format!("{name}-{number}")));
+                let response = client.create("lifecycle", &create, &options).await;
+                latencies.took.push(start.elapsed());
+                latencies.failed += usize::from(response.is_err());
                 tokio::time::sleep(Duration::from_millis(10)).await;
             }
-            beat.took.sort_unstable();
-            beat
+            latencies.took.sort_unstable();
+            latencies
         });
-        Pulse { stop, beat }
+        LatencyProbe { stop, latencies }
     }
 
-    async fn stop(self) -> Beat {
+    async fn stop(self) -> Latencies {
         self.stop.store(true, Ordering::Relaxed);
-        self.beat.await.expect("the pulse does not panic")
+        self.latencies.await.unwrap()
     }
 }
 
-impl std::fmt::Display for Beat {
+impl std::fmt::Display for Latencies {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         let at = |percent: usize| self.took.get(self.took.len() * percent / 100).copied().unwrap_or_default();
         let (count, longest) = (self.took.len(), self.took.last().copied().unwrap_or_default());
@@ -226,23 +231,23 @@ impl std::fmt::Display for Beat {
     }
 }
 
-/// The value of a metric of a node; 0 if the node does not answer yet.
+/// The value of a metric of a node; 0 if the node does not respond yet.
 fn metric(cluster: &Cluster, node: usize, name: &str) -> u64 {
-    let metrics = http_get(cluster.api(node), "/metrics").unwrap_or_default();
+    let metrics = http::get(cluster.api(node), "/metrics").unwrap_or_default();
     let line = metrics.lines().find_map(|line| line.strip_prefix(name)?.strip_prefix(' '));
     line.and_then(|value| value.parse().ok()).unwrap_or(0)
 }
 
 /// Whether the new node has applied nearly all entries.
-fn caught_up(cluster: &Cluster, far: usize) -> bool {
+fn caught_up(cluster: &Cluster, joiner: usize) -> bool {
     let applied = |node| metric(cluster, node, "quorate_applied_index");
-    applied(far) > 0 && applied(far) + 100 > applied(0).max(applied(1))
+    applied(joiner) > 0 && applied(joiner) + 100 > applied(0).max(applied(1))
 }
 
 /// Whether a node reports that it is a voter.
 fn is_voter(cluster: &Cluster, node: usize) -> bool {
     let output = quorate_e2e::cli(&cluster.endpoint(node), &["-o", "json", "cluster", "status"]);
-    let output = output.expect("it runs");
+    let output = output.unwrap();
     let status: serde_json::Value = serde_json::from_slice(&output.stdout).unwrap_or_default();
     let members = status["members"].as_array().cloned().unwrap_or_default();
     members.iter().any(|member| member["id"] == node + 1 && member["voter"] == true)
@@ -256,14 +261,14 @@ fn memory_of(pid: u32) -> u64 {
 }
 
 /// Returns the longest time for which taking a snapshot blocked a state machine, in microseconds. Reads the log output of all nodes.
-fn stood_us(cluster: &Cluster) -> u64 {
-    let logs = (0..cluster.size()).filter_map(|node| cluster.said(node).ok());
-    let stood = |log: String| -> u64 {
-        let told = log
+fn longest_snapshot_pause_us(cluster: &Cluster) -> u64 {
+    let logs = (0..cluster.size()).filter_map(|node| cluster.log_text(node).ok());
+    let longest = |log: String| -> u64 {
+        let value = log
             .split("stood_us=")
             .skip(1)
             .filter_map(|rest| rest.split(|end: char| !end.is_ascii_digit()).next()?.parse::<u64>().ok());
-        told.max().unwrap_or(0)
+        value.max().unwrap_or(0)
     };
-    logs.map(stood).max().unwrap_or(0)
+    logs.map(longest).max().unwrap_or(0)
 }

@@ -11,19 +11,19 @@ use quorate_api::outcome::Outcome;
 use quorate_api::proposal::{Expect, Propose};
 use quorate_api::take::{Take, TakeOutcome, Taken};
 use quorate_client::{Client, DefinitionFormat, RequestId, WriteOptions};
-use quorate_e2e::{BOUND, Cluster, data};
+use quorate_e2e::{Cluster, TIMEOUT, data};
 
-use crate::workload::load::connect_patiently;
+use crate::workload::load::connect_with_retries;
 
 const JOBS: usize = 40;
 
-fn once() -> WriteOptions {
+fn with_random_key() -> WriteOptions {
     WriteOptions::default().with_request_id(RequestId::random())
 }
 
 async fn take(client: &Client, wait: Duration) -> Option<Taken> {
     let take = Take { state: "Queued".to_owned(), event: "start".to_owned(), ..Take::default() };
-    match client.take("job", &take, wait, &once()).await.expect("a quorum is there") {
+    match client.take("job", &take, wait, &with_random_key()).await.unwrap() {
         TakeOutcome::Taken(taken) => Some(taken),
         TakeOutcome::None { .. } => None,
         TakeOutcome::Rejected(rejection) => panic!("{rejection:?}"),
@@ -34,24 +34,24 @@ async fn take(client: &Client, wait: Duration) -> Option<Taken> {
 async fn finish(client: &Client, taken: &Taken) -> bool {
     let expect = Some(Expect { revision: Some(taken.committed.revision), state: None });
     let finish = Propose { event: Some("finish".to_owned()), expect, ..Propose::default() };
-    let answer = client.propose("job", &taken.id, &finish, &once()).await.expect("a quorum is there");
-    matches!(answer.outcome, Outcome::Committed(_))
+    let response = client.propose("job", &taken.id, &finish, &with_random_key()).await.unwrap();
+    matches!(response.outcome, Outcome::Committed(_))
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn three_workers_finish_every_job_once_although_one_of_them_and_the_leader_die() {
-    let mut cluster = Cluster::start(3).expect("three servers start");
-    let client = connect_patiently(&cluster.endpoints());
-    let definition = std::fs::read_to_string(data("job.toml")).expect("it is there");
-    client.apply("job", DefinitionFormat::Toml, definition).await.expect("the definition is sound");
+async fn every_job_finishes_once_despite_worker_and_leader_crashes() {
+    let mut cluster = Cluster::start(3).unwrap();
+    let client = connect_with_retries(&cluster.endpoints());
+    let definition = std::fs::read_to_string(data("job.toml")).unwrap();
+    client.apply("job", DefinitionFormat::Toml, definition).await.unwrap();
     let (finished, has_died) = (Arc::new(AtomicUsize::new(0)), Arc::new(AtomicBool::new(false)));
     let workers = (0..3).map(|_| {
-        let client = connect_patiently(&cluster.endpoints());
+        let client = connect_with_retries(&cluster.endpoints());
         let (finished, has_died) = (Arc::clone(&finished), Arc::clone(&has_died));
         tokio::spawn(async move {
-            let begin = Instant::now();
+            let start = Instant::now();
             while finished.load(Ordering::Relaxed) < JOBS {
-                assert!(begin.elapsed() < BOUND, "only {finished:?} jobs are finished");
+                assert!(start.elapsed() < TIMEOUT, "only {finished:?} jobs are finished");
                 let Some(taken) = take(&client, Duration::from_secs(1)).await else { continue };
                 if finished.load(Ordering::Relaxed) >= 3 && !has_died.swap(true, Ordering::Relaxed) {
                     // One worker dies after it has taken a job. The job returns to the queue after two seconds.
@@ -66,21 +66,20 @@ async fn three_workers_finish_every_job_once_although_one_of_them_and_the_leader
         let context = serde_json::json!({ "url": format!("https://example.com/{number}") });
         let context = context.as_object().cloned();
         let create = CreateInstance { id: Some(format!("{number:03}")), context };
-        let created = client.create("job", &create, &once()).await.expect("a quorum is there");
+        let created = client.create("job", &create, &with_random_key()).await.unwrap();
         assert!(matches!(created, Outcome::Created(_)), "{created:?}");
         if number == JOBS / 2 {
-            let leader = cluster.leader().expect("a node leads");
-            cluster.kill(leader).and_then(|()| cluster.run(leader)).expect("it starts again");
+            let leader = cluster.leader().unwrap();
+            cluster.kill(leader).and_then(|()| cluster.start_node(leader)).unwrap();
         }
     }
     for worker in workers {
-        worker.await.expect("no worker panics");
+        worker.await.unwrap();
     }
     assert_eq!(finished.load(Ordering::Relaxed), JOBS);
     let mut leases_lost = 0;
     for number in 0..JOBS {
-        let page =
-            client.history("job", &format!("{number:03}"), &Default::default()).await.expect("it is there");
+        let page = client.history("job", &format!("{number:03}"), &Default::default()).await.unwrap();
         let count = |wanted: fn(&HistoryKind) -> bool| {
             page.records.iter().filter(|record| wanted(&record.what)).count()
         };
@@ -88,5 +87,5 @@ async fn three_workers_finish_every_job_once_although_one_of_them_and_the_leader
         assert_eq!(ends, 1, "job {number}");
         leases_lost += count(|what| matches!(what, HistoryKind::TimedOut { .. }));
     }
-    assert!(leases_lost >= 1, "the job of the dead worker was started again");
+    assert!(leases_lost >= 1, "the dead worker's job must be retried");
 }

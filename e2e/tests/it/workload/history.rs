@@ -1,8 +1,8 @@
-//! Records the calls of clients and the answers of real servers, and runs the simulator's linearizability check on this
-//! history. For each instance, the check searches for a sequential order of the calls that explains every answer.
+//! Records client calls and their results, and runs the simulator's linearizability checker on
+//! them.
 //!
-//! The history uses no clock: calls and answers are ordered by a lock in the test process. A call is recorded before it is sent, and an answer after
-//! it has arrived. A request and its retries count as one call, which ends with the first answer. A call with an unknown result never ends.
+//! The history uses no clock: calls and responses are ordered by a lock in the test process. A call is recorded before it is sent, and a response after
+//! it has arrived. A request and its retries count as one call, which ends with the first response. A call with an unknown result never ends.
 
 use std::collections::BTreeMap;
 use std::fmt::Write;
@@ -19,16 +19,16 @@ use quorate_sim::check::linearizable::history::{
 use quorate_sim::check::linearizable::search::{Effort, Verdict, check_history};
 
 /// The most search steps that the linearizability check may take for one instance. It usually needs about one step for each
-/// operation, because the revision numbers in the answers rule out most orders.
+/// operation, because the revision numbers in the responses rule out most orders.
 const MAX_STEPS: u64 = 10_000_000;
 
-/// A history to which many clients write. Clones share it.
+/// A history that many clients write to. Clones share it.
 #[derive(Clone)]
 pub(crate) struct Recorder {
     shared: Arc<Mutex<Record>>,
 }
 
-/// All calls and answers.
+/// All calls and responses.
 #[derive(Clone)]
 pub(crate) struct Record {
     history: History,
@@ -56,7 +56,7 @@ impl Recorder {
     }
 
     fn lock(&self) -> MutexGuard<'_, Record> {
-        self.shared.lock().expect("no thread panics while it holds the lock")
+        self.shared.lock().unwrap()
     }
 
     /// A new logical process: a sequence of calls, one at a time.
@@ -66,7 +66,7 @@ impl Recorder {
         Process { number: record.processes, recorder: self.clone() }
     }
 
-    /// A copy of all calls and answers so far.
+    /// A copy of all calls and responses so far.
     pub(crate) fn record(&self) -> Record {
         self.lock().clone()
     }
@@ -106,11 +106,11 @@ impl Process {
         record.called.push(at);
     }
 
-    /// Records the answer, after it has arrived; `None`: the result of the call is unknown.
-    pub(crate) fn answer(&self, answer: Option<Output>) {
+    /// Records the response, after it has arrived; `None`: the result of the call is unknown.
+    pub(crate) fn complete(&self, result: Option<Output>) {
         let mut record = self.recorder.lock();
-        match answer {
-            Some(answer) => record.history.complete(self.number, answer),
+        match result {
+            Some(result) => record.history.complete(self.number, result),
             None => record.history.give_up(self.number),
         }
     }
@@ -118,16 +118,16 @@ impl Process {
     /// Reads an instance through this client, and records the read.
     pub(crate) async fn read(&self, client: &Client, id: &str) -> Option<Output> {
         self.call(id, Call::Read);
-        let told = match client.instance("lifecycle", id).await {
-            Ok(instance) => Output::InstanceState(Some(standing(&instance.state, instance.revision))),
+        let output = match client.instance("lifecycle", id).await {
+            Ok(instance) => Output::InstanceState(Some(instance_state(&instance.state, instance.revision))),
             Err(ClientError::Refused { problem, .. }) if problem.code == ProblemCode::InstanceNotFound => {
                 Output::InstanceState(None)
             }
             // A read changes nothing, so a failed read can be recorded as refused.
             Err(_) => Output::Refused,
         };
-        self.answer(Some(told.clone()));
-        (told != Output::Refused).then_some(told)
+        self.complete(Some(output.clone()));
+        (output != Output::Refused).then_some(output)
     }
 }
 
@@ -145,16 +145,16 @@ impl Record {
         self.history.operations()
     }
 
-    /// Replaces the recorded answer of the operation at index `place`. Tests use this to verify that the linearizability check detects a wrong answer.
-    pub(crate) fn forge(&mut self, place: usize, answer: Output) {
-        self.history.forge(place, answer);
+    /// Replaces the recorded response of the operation at index `position`. Tests use this to verify that the linearizability check detects a wrong response.
+    pub(crate) fn forge(&mut self, position: usize, result: Output) {
+        self.history.forge(position, result);
     }
 
     /// Checks that the history is linearizable. Returns statistics of the check, such as the number of steps.
     ///
     /// # Errors
     /// If the history is not linearizable, or the check gives up after `MAX_STEPS` steps. The error message lists all operations on the affected instance.
-    pub(crate) fn judge(&self) -> Result<Effort, String> {
+    pub(crate) fn verify(&self) -> Result<Effort, String> {
         let (verdict, effort) = check_history(&self.history, MAX_STEPS);
         match verdict {
             Verdict::Linearizable => Ok(effort),
@@ -162,20 +162,20 @@ impl Record {
                 "not linearizable: after {explained} operations on {} nothing explains the one called at {}:\n{}",
                 self.name(object),
                 blocked.called_at,
-                self.story(object)
+                self.describe(object)
             )),
             Verdict::Undecided { object } => Err(format!(
-                "no verdict on {} within {MAX_STEPS} steps:\n{}",
+                "the check gave up on {} within {MAX_STEPS} steps:\n{}",
                 self.name(object),
-                self.story(object)
+                self.describe(object)
             )),
         }
     }
 
     /// Panics unless the recorded history is linearizable.
     pub(crate) fn check(&self) {
-        let begin = Instant::now();
-        match self.judge() {
+        let start = Instant::now();
+        match self.verify() {
             Ok(effort) => println!(
                 "history: {} operations of {} processes on {} instances, {} of unknown outcome: linearizable, {} steps, {:?}",
                 self.operations().len(),
@@ -183,9 +183,9 @@ impl Record {
                 effort.objects,
                 self.operations().iter().filter(|operation| operation.completion.is_none()).count(),
                 effort.steps,
-                begin.elapsed()
+                start.elapsed()
             ),
-            Err(story) => panic!("{story}"),
+            Err(describe) => panic!("{describe}"),
         }
     }
 
@@ -197,19 +197,18 @@ impl Record {
     }
 
     /// Formats all recorded operations on one instance for an error message, one per line.
-    fn story(&self, object: Object) -> String {
-        let mut text = String::from("  called at (after) - answered at | process | call | answer\n");
+    fn describe(&self, object: Object) -> String {
+        let mut text = String::from("  called at (after) - completed at | process | call | result\n");
         for (operation, called) in self.operations().iter().zip(&self.called) {
             if operation.object != object {
                 continue;
             }
-            let (at, answer) = match &operation.completion {
+            let (at, result) = match &operation.completion {
                 Some(done) => (done.at.to_string(), format!("{:?}", done.output)),
                 None => ("never".to_owned(), "unknown".to_owned()),
             };
             let Operation { called_at, process, call, .. } = operation;
-            writeln!(text, "  {called_at} ({called:.3?}) - {at} | {process} | {call:?} | {answer}")
-                .expect("a string takes all");
+            writeln!(text, "  {called_at} ({called:.3?}) - {at} | {process} | {call:?} | {result}").unwrap();
         }
         text
     }
@@ -219,7 +218,7 @@ impl Record {
 pub(crate) const EVENTS: [(&str, Event); 3] =
     [("start", Event::Start), ("stop", Event::Stop), ("reset", Event::Reset)];
 
-pub(crate) fn standing(state: &str, revision: u64) -> InstanceState {
+pub(crate) fn instance_state(state: &str, revision: u64) -> InstanceState {
     let phase = match state {
         "Init" => Phase::Init,
         "Running" => Phase::Running,
@@ -234,7 +233,7 @@ pub(crate) struct Change {
     /// The index of the log entry that caused the change.
     pub(crate) index: u64,
     /// The state and revision of the instance after the change.
-    pub(crate) standing: InstanceState,
+    pub(crate) instance_state: InstanceState,
     /// The time of the entry, in milliseconds since 1970.
     pub(crate) time_ms: u64,
     /// The idempotency key of the proposal, if it had one.
@@ -243,10 +242,10 @@ pub(crate) struct Change {
 
 /// Reads the history of an existing instance. Returns its changes, oldest first, and the number of rejected proposals.
 pub(crate) async fn changes(client: &Client, id: &str) -> (Vec<Change>, usize) {
-    changes_so_far(client, id).await.expect("it was created")
+    changes_so_far(client, id).await.unwrap()
 }
 
-/// As [`changes`], for an instance that may not exist yet: `None` until it exists.
+/// Like [`changes`], but returns `None` if the instance does not exist yet.
 pub(crate) async fn changes_so_far(client: &Client, id: &str) -> Option<(Vec<Change>, usize)> {
     let (mut changes, mut rejected) = (Vec::new(), 0);
     let mut from = Some(1);
@@ -257,7 +256,7 @@ pub(crate) async fn changes_so_far(client: &Client, id: &str) -> Option<(Vec<Cha
             Err(ClientError::Refused { problem, .. }) if problem.code == ProblemCode::InstanceNotFound => {
                 return None;
             }
-            page => page.expect("every node serves reads"),
+            page => page.unwrap(),
         };
         for record in page.records {
             match record.what {
@@ -267,7 +266,7 @@ pub(crate) async fn changes_so_far(client: &Client, id: &str) -> Option<(Vec<Cha
                 | HistoryKind::Forced { to, .. }
                 | HistoryKind::Migrated { to } => changes.push(Change {
                     index: record.index,
-                    standing: standing(&to, record.revision),
+                    instance_state: instance_state(&to, record.revision),
                     time_ms: record.time_ms,
                     key: record.request_id,
                 }),
@@ -281,9 +280,11 @@ pub(crate) async fn changes_so_far(client: &Client, id: &str) -> Option<(Vec<Cha
 }
 
 /// Converts the result of a request to create an instance into an `Output` for the linearizability check. Returns `None` if the request's effect is unknown.
-pub(crate) fn told_of_creation(answer: &Result<Outcome, ClientError>) -> Option<Output> {
-    match answer {
-        Ok(Outcome::Created(created)) => Some(Output::Moved(standing(&created.state, created.revision))),
+pub(crate) fn creation_output(result: &Result<Outcome, ClientError>) -> Option<Output> {
+    match result {
+        Ok(Outcome::Created(created)) => {
+            Some(Output::Moved(instance_state(&created.state, created.revision)))
+        }
         Ok(Outcome::Rejected(rejection)) => Some(rejected(rejection)),
         Ok(other) => panic!("not the outcome of a creation: {other:?}"),
         Err(error) => refused(error),
@@ -291,10 +292,10 @@ pub(crate) fn told_of_creation(answer: &Result<Outcome, ClientError>) -> Option<
 }
 
 /// Converts the result of a proposal for the linearizability check; `None` if its effect is unknown.
-pub(crate) fn told_of_proposal(answer: &Result<outcome::Answer, ClientError>) -> Option<Output> {
-    match answer {
-        Ok(answer) => match &answer.outcome {
-            Outcome::Committed(moved) => Some(Output::Moved(standing(&moved.to, moved.revision))),
+pub(crate) fn proposal_output(result: &Result<outcome::Answer, ClientError>) -> Option<Output> {
+    match result {
+        Ok(result) => match &result.outcome {
+            Outcome::Committed(moved) => Some(Output::Moved(instance_state(&moved.to, moved.revision))),
             Outcome::Rejected(rejection) => Some(rejected(rejection)),
             other @ (Outcome::Created(_) | Outcome::Ignored(_)) => {
                 panic!("unexpected for `lifecycle`: {other:?}")
@@ -306,7 +307,7 @@ pub(crate) fn told_of_proposal(answer: &Result<outcome::Answer, ClientError>) ->
 
 fn rejected(rejection: &outcome::Rejection) -> Output {
     let state = rejection.state.as_deref();
-    Output::Rejected(state.zip(rejection.revision).map(|(state, revision)| standing(state, revision)))
+    Output::Rejected(state.zip(rejection.revision).map(|(state, revision)| instance_state(state, revision)))
 }
 
 /// Converts a client error for the linearizability check: `Refused` if the call was not accepted, `None` if it may take effect or has done so.

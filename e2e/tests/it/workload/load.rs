@@ -1,7 +1,8 @@
-//! Generates client load during faults, and checks the answers. Each client proposes events to its own instances, and retries with the same
-//! idempotency key until it gets an answer. Afterwards each proposal must be on every node exactly once. Between these proposals, the clients read
-//! and write shared instances ([`crate::workload::contention`]). All calls are recorded and checked for linearizability ([`crate::workload::history`]). Other threads send
-//! stale reads to every node; these reads are checked separately ([`crate::workload::stale_reads`]).
+//! Background clients that write through faults. Each proposes events to its own instances, and
+//! retries with the same idempotency key until it gets a response. Afterwards, every node must have
+//! each proposal exactly once. The clients also use [shared instances](super::contention), while
+//! other threads send [stale reads](super::stale_reads). All calls are [checked for
+//! linearizability](super::history).
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
@@ -11,51 +12,51 @@ use quorate_api::instance::CreateInstance;
 use quorate_api::outcome::Outcome;
 use quorate_api::proposal::Propose;
 use quorate_client::{Client, ClientConfig, Endpoint, RequestId, RetryPolicy, WriteOptions};
-use quorate_e2e::{BOUND, Cluster};
+use quorate_e2e::{Cluster, TIMEOUT};
 use quorate_sim::check::linearizable::history::{Call, Event};
 use tokio::task::JoinHandle;
 
 use crate::workload::contention::{Shared, Worker};
 use crate::workload::history::{
-    EVENTS, Process, Record, Recorder, changes, told_of_creation, told_of_proposal,
+    EVENTS, Process, Record, Recorder, changes, creation_output, proposal_output,
 };
-use crate::workload::stale_reads::{self, Glance, Readers};
+use crate::workload::stale_reads::{self, Readers, StaleRead};
 
 /// The number of transitions after which a client creates a new instance. It is low enough that the history of an instance keeps all of them.
-const LIFE_LEN: usize = 600;
+const PROPOSALS_PER_INSTANCE: usize = 600;
 /// The timeout of one attempt of a request. It is shorter than the default, so that a client soon switches from a hanging node to another node.
-const ATTEMPT: Duration = Duration::from_secs(3);
+const ATTEMPT_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// An instance that only one client writes to, with the idempotency keys of its acknowledged proposals, in order.
-pub(crate) struct Life {
+pub(crate) struct OwnedInstance {
     id: String,
     keys: Vec<String>,
 }
 
-/// A set of background clients that write to a cluster, read from it, and record the answers.
+/// A set of background clients that write to a cluster, read from it, and record the responses.
 pub(crate) struct Load {
     stop: Arc<AtomicBool>,
-    tally: Arc<Tally>,
+    stats: Arc<Stats>,
     recorder: Recorder,
-    clients: Vec<JoinHandle<Vec<Life>>>,
+    clients: Vec<JoinHandle<Vec<OwnedInstance>>>,
     readers: Readers,
 }
 
 /// Statistics of the writes that the clients make to their own (not shared) instances.
 #[derive(Default)]
-pub(crate) struct Tally {
+pub(crate) struct Stats {
     /// The number of acknowledged proposals.
     count: AtomicUsize,
     /// The number of calls for which the client library returned an error despite its own retries. The test then repeats the call.
     failed: AtomicUsize,
-    /// The longest time of a call from its first attempt to its answer, in milliseconds.
+    /// The longest time of a call from its first attempt to its response, in milliseconds.
     slowest_ms: AtomicU64,
 }
 
-/// All answers that the clients received, for the checks after the load has stopped.
-pub(crate) struct Told {
-    lives: Vec<Life>,
-    glances: Vec<Glance>,
+/// All responses that the clients received, for the checks after the load has stopped.
+pub(crate) struct LoadResult {
+    instances: Vec<OwnedInstance>,
+    stale_reads: Vec<StaleRead>,
     recorder: Recorder,
 }
 
@@ -67,41 +68,42 @@ impl Load {
 
     /// Starts `clients` clients that know these endpoints, separated by commas.
     pub(crate) fn start_at(endpoints: &str, clients: usize) -> Load {
-        let (stop, tally) = (Arc::new(AtomicBool::new(false)), Arc::new(Tally::default()));
+        let (stop, stats) = (Arc::new(AtomicBool::new(false)), Arc::new(Stats::default()));
         let (recorder, shared) = (Recorder::new(), Arc::new(Shared::default()));
         let run = |number| {
             let worker = Worker::new(endpoints, number, &recorder, Arc::clone(&shared));
-            let (client, process, tally) = (connect(endpoints), recorder.process(), Arc::clone(&tally));
-            tokio::spawn(OwnClient { number, client, process, tally }.run(worker, Arc::clone(&stop)))
+            let (client, process, stats) = (connect(endpoints), recorder.process(), Arc::clone(&stats));
+            tokio::spawn(Writer { number, client, process, stats }.run(worker, Arc::clone(&stop)))
         };
         let clients = (0..clients).map(run).collect();
-        let readers = Readers::start(&Endpoint::parse_list(endpoints).expect("addresses"), &recorder);
-        Load { stop, tally, recorder, clients, readers }
+        let readers = Readers::start(&Endpoint::parse_list(endpoints).unwrap(), &recorder);
+        Load { stop, stats, recorder, clients, readers }
     }
 
-    /// Waits until `more` further proposals are acknowledged, and returns the time that this took. Panics if none is for [`BOUND`].
+    /// Waits for `more` acknowledged proposals, and returns how long that took. Panics if there is
+    /// no progress for [`TIMEOUT`].
     pub(crate) async fn progress(&self, more: usize) -> Duration {
-        let acknowledged = || self.tally.count.load(Ordering::Relaxed);
-        let (begin, target) = (Instant::now(), acknowledged() + more);
-        let (mut count, mut counted_at) = (0, begin);
+        let acknowledged = || self.stats.count.load(Ordering::Relaxed);
+        let (start, target) = (Instant::now(), acknowledged() + more);
+        let (mut count, mut counted_at) = (0, start);
         while acknowledged() < target {
             if acknowledged() > count {
                 (count, counted_at) = (acknowledged(), Instant::now());
             }
             assert!(
-                counted_at.elapsed() < BOUND,
+                counted_at.elapsed() < TIMEOUT,
                 "{} of {more} more acknowledgements are missing",
                 target - count
             );
             tokio::time::sleep(Duration::from_millis(5)).await;
         }
-        begin.elapsed()
+        start.elapsed()
     }
 
     /// Returns the number of calls that failed after all retries, and the duration of the slowest call.
     pub(crate) fn failures(&self) -> (usize, Duration) {
-        let slowest_ms = self.tally.slowest_ms.load(Ordering::Relaxed);
-        (self.tally.failed.load(Ordering::Relaxed), Duration::from_millis(slowest_ms))
+        let slowest_ms = self.stats.slowest_ms.load(Ordering::Relaxed);
+        (self.stats.failed.load(Ordering::Relaxed), Duration::from_millis(slowest_ms))
     }
 
     /// The recorder of the history, so that a test can add its own calls.
@@ -109,23 +111,23 @@ impl Load {
         &self.recorder
     }
 
-    /// Ends the load. Each client first waits for its current answer.
-    pub(crate) async fn stop(self) -> Told {
+    /// Stops the clients after their current requests.
+    pub(crate) async fn stop(self) -> LoadResult {
         self.stop.store(true, Ordering::Relaxed);
-        let mut lives = Vec::new();
+        let mut instances = Vec::new();
         for client in self.clients {
-            lives.extend(client.await.expect("no client panics"));
+            instances.extend(client.await.unwrap());
         }
         let readers = self.readers;
-        let glances = tokio::task::spawn_blocking(|| readers.stop()).await.expect("no reader panics");
-        Told { lives, glances, recorder: self.recorder }
+        let stale_reads = tokio::task::spawn_blocking(|| readers.stop()).await.unwrap();
+        LoadResult { instances, stale_reads, recorder: self.recorder }
     }
 }
 
-impl Told {
+impl LoadResult {
     /// The number of acknowledged proposals.
     pub(crate) fn total(&self) -> usize {
-        self.lives.iter().map(|life| life.keys.len()).sum()
+        self.instances.iter().map(|instance| instance.keys.len()).sum()
     }
 
     /// Checks that the state of every node has exactly the acknowledged proposals, in order. Also reads each instance through each node. Then checks
@@ -133,16 +135,16 @@ impl Told {
     pub(crate) async fn verify(&self, cluster: &Cluster) -> Record {
         let process = self.recorder.process();
         for node in cluster.members() {
-            let client = connect_patiently(&cluster.endpoint(node));
-            for life in &self.lives {
-                verify(&client, life).await;
+            let client = connect_with_retries(&cluster.endpoint(node));
+            for instance in &self.instances {
+                verify(&client, instance).await;
             }
             for id in self.recorder.instances() {
                 assert!(process.read(&client, &id).await.is_some(), "node {} serves reads", node + 1);
             }
         }
-        let first = cluster.members().first().copied().expect("a cluster has members");
-        stale_reads::check(&connect_patiently(&cluster.endpoint(first)), &self.glances).await;
+        let first = cluster.members().first().copied().unwrap();
+        stale_reads::check(&connect_with_retries(&cluster.endpoint(first)), &self.stale_reads).await;
         let record = self.recorder.record();
         record.check();
         record
@@ -150,75 +152,77 @@ impl Told {
 }
 
 /// One client with its own instances.
-struct OwnClient {
+struct Writer {
     number: usize,
     client: Client,
     process: Process,
-    tally: Arc<Tally>,
+    stats: Arc<Stats>,
 }
 
-impl OwnClient {
-    /// Creates one instance after the other and proposes `LIFE_LEN` events to each. After each proposal, makes one call on a shared instance.
-    async fn run(self, mut worker: Worker, stop: Arc<AtomicBool>) -> Vec<Life> {
-        let mut lives = Vec::new();
+impl Writer {
+    /// Creates instances in turn and proposes events to each. Makes one call on a shared instance
+    /// after each proposal.
+    async fn run(self, mut worker: Worker, stop: Arc<AtomicBool>) -> Vec<OwnedInstance> {
+        let mut instances = Vec::new();
         while !stop.load(Ordering::Relaxed) {
-            let mut life = Life { id: format!("job-{}-{}", self.number, lives.len()), keys: Vec::new() };
-            self.create(&life.id).await;
-            while life.keys.len() < LIFE_LEN && !stop.load(Ordering::Relaxed) {
-                let event = EVENTS[life.keys.len() % EVENTS.len()];
-                let key = format!("{}-{}-{}", self.number, lives.len(), life.keys.len());
-                self.propose(&life.id, &key, event).await;
-                life.keys.push(key);
-                self.tally.count.fetch_add(1, Ordering::Relaxed);
+            let mut instance =
+                OwnedInstance { id: format!("job-{}-{}", self.number, instances.len()), keys: Vec::new() };
+            self.create(&instance.id).await;
+            while instance.keys.len() < PROPOSALS_PER_INSTANCE && !stop.load(Ordering::Relaxed) {
+                let event = EVENTS[instance.keys.len() % EVENTS.len()];
+                let key = format!("{}-{}-{}", self.number, instances.len(), instance.keys.len());
+                self.propose(&instance.id, &key, event).await;
+                instance.keys.push(key);
+                self.stats.count.fetch_add(1, Ordering::Relaxed);
                 worker.act().await;
             }
-            lives.push(life);
+            instances.push(instance);
         }
-        lives
+        instances
     }
 
     async fn create(&self, id: &str) {
         self.process.call(id, Call::Create);
         let create = CreateInstance { id: Some(id.to_owned()), ..CreateInstance::default() };
         let options = with_key(format!("create-{id}"));
-        let begin = Instant::now();
+        let start = Instant::now();
         loop {
-            let answer = self.client.create("lifecycle", &create, &options).await;
-            if answer.is_ok() {
-                self.process.answer(told_of_creation(&answer));
-                return self.took(begin);
+            let response = self.client.create("lifecycle", &create, &options).await;
+            if response.is_ok() {
+                self.process.complete(creation_output(&response));
+                return self.record_latency(start);
             }
             self.failed().await;
         }
     }
 
-    /// Proposes a valid event, and retries with the same key until there is an answer. So the event is applied once even if a node is killed.
+    /// Proposes a valid event, and retries with the same key until there is a response. So the event is applied once even if a node is killed.
     async fn propose(&self, id: &str, key: &str, (name, event): (&str, Event)) {
         self.process.call(id, Call::Propose { event, revision: None });
         let propose = Propose { event: Some(name.to_owned()), ..Propose::default() };
         let options = with_key(key.to_owned());
-        let begin = Instant::now();
+        let start = Instant::now();
         loop {
-            let answer = self.client.propose("lifecycle", id, &propose, &options).await;
-            match &answer {
-                Ok(told) => {
-                    let legal = matches!(told.outcome, Outcome::Committed(_));
-                    assert!(legal, "{id}: {name} is legal at {key}, yet: {answer:?}");
-                    self.process.answer(told_of_proposal(&answer));
-                    return self.took(begin);
+            let response = self.client.propose("lifecycle", id, &propose, &options).await;
+            match &response {
+                Ok(reply) => {
+                    let legal = matches!(reply.outcome, Outcome::Committed(_));
+                    assert!(legal, "{id}: {name} should be allowed at {key}: {response:?}");
+                    self.process.complete(proposal_output(&response));
+                    return self.record_latency(start);
                 }
                 Err(_) => self.failed().await,
             }
         }
     }
 
-    fn took(&self, begin: Instant) {
-        let ms = u64::try_from(begin.elapsed().as_millis()).unwrap_or(u64::MAX);
-        self.tally.slowest_ms.fetch_max(ms, Ordering::Relaxed);
+    fn record_latency(&self, start: Instant) {
+        let ms = u64::try_from(start.elapsed().as_millis()).unwrap_or(u64::MAX);
+        self.stats.slowest_ms.fetch_max(ms, Ordering::Relaxed);
     }
 
     async fn failed(&self) {
-        self.tally.failed.fetch_add(1, Ordering::Relaxed);
+        self.stats.failed.fetch_add(1, Ordering::Relaxed);
         pause().await;
     }
 }
@@ -237,30 +241,30 @@ pub(crate) fn connect(endpoints: &str) -> Client {
     connect_with(endpoints, RetryPolicy::default())
 }
 
-/// A client of these endpoints with up to 40 attempts for each call: the leader may change at any moment, and on a slow
-/// machine the election takes long.
-pub(crate) fn connect_patiently(endpoints: &str) -> Client {
+/// Creates a client that makes up to 40 attempts per call, because an election can take long on a
+/// slow host.
+pub(crate) fn connect_with_retries(endpoints: &str) -> Client {
     connect_with(endpoints, RetryPolicy::new().with_max_attempts(40))
 }
 
 pub(crate) fn connect_with(endpoints: &str, retry: RetryPolicy) -> Client {
-    let endpoints = Endpoint::parse_list(endpoints).expect("addresses");
+    let endpoints = Endpoint::parse_list(endpoints).unwrap();
     let mut config = ClientConfig::new(endpoints).with_retry(retry);
-    (config.request_timeout, config.generate_keys) = (ATTEMPT, false);
-    Client::new(config).expect("a client")
+    (config.request_timeout, config.generate_keys) = (ATTEMPT_TIMEOUT, false);
+    Client::new(config).unwrap()
 }
 
 /// Checks that the state of one node has exactly the acknowledged proposals, in order.
-async fn verify(client: &Client, life: &Life) {
-    let (Life { id, keys }, node) = (life, &client.endpoints()[0]);
+async fn verify(client: &Client, instance: &OwnedInstance) {
+    let (OwnedInstance { id, keys }, node) = (instance, &client.endpoints()[0]);
     let mut seen: Vec<String> = Vec::new();
     let (changes, rejected) = changes(client, id).await;
-    assert_eq!(rejected, 0, "{id} at {node}: each proposal was legal, once");
+    assert_eq!(rejected, 0, "{id} at {node}: a proposal was applied twice");
     for (change, revision) in changes.into_iter().zip(1..) {
-        assert_eq!(change.standing.revision, revision, "{id} at {node}: no revision is left out");
+        assert_eq!(change.instance_state.revision, revision, "{id} at {node}: a revision is missing");
         if revision > 1 {
-            seen.push(change.key.expect("each had a key"));
+            seen.push(change.key.unwrap());
         }
     }
-    assert_eq!(&seen, keys, "{id} at {node}: each key once, in the order of the client");
+    assert_eq!(&seen, keys, "{id} at {node}: keys are missing, repeated or out of order");
 }

@@ -1,20 +1,23 @@
-//! Random numbers with a seed. The seed decides the choices of a test, but not the behaviour of its processes.
+//! Seeded choices. A seed fixes what a test does, but not the timing of its processes.
 
-/// A random number generator that uses the SplitMix64 algorithm.
-pub(crate) struct Random(pub(crate) u64);
+use rand::{RngExt, SeedableRng};
+use rand_xoshiro::Xoshiro256PlusPlus;
+
+pub(crate) struct Random(Xoshiro256PlusPlus);
 
 impl Random {
-    /// Returns a random number in `0..bound`. `bound` must be at least 1.
+    pub(crate) fn new(seed: u64) -> Random {
+        Random(Xoshiro256PlusPlus::seed_from_u64(seed))
+    }
+
+    /// Returns a number in `0..bound`.
     pub(crate) fn below(&mut self, bound: usize) -> usize {
-        self.0 = self.0.wrapping_add(0x9E37_79B9_7F4A_7C15);
-        let mut mixed = (self.0 ^ (self.0 >> 30)).wrapping_mul(0xBF58_476D_1CE4_E5B9);
-        mixed = (mixed ^ (mixed >> 27)).wrapping_mul(0x94D0_49BB_1331_11EB);
-        usize::try_from((mixed ^ (mixed >> 31)) >> 33).expect("31 bits") % bound
+        self.0.random_range(0..bound)
     }
 }
 
-/// A number from an environment variable.
-pub(crate) fn setting(name: &str) -> Option<u64> {
+/// Reads a number from an environment variable.
+pub(crate) fn env_number(name: &str) -> Option<u64> {
     let text = std::env::var(name).ok()?;
-    Some(text.parse().unwrap_or_else(|_| panic!("{name}={text} is no number")))
+    Some(text.parse().unwrap_or_else(|_| panic!("{name}={text} is not a number")))
 }

@@ -21,7 +21,7 @@ groups:
           action: "`quorate doctor` names the node. Start it. If its disk is lost, remove the node and let a new one join."
 
       - alert: QuorateDiskFull
-        expr: "quorate_log_paused == 1"
+        expr: "quorate_disk_full == 1"
         for: 1m
         labels: { severity: critical }
         annotations:
@@ -47,7 +47,7 @@ groups:
           action: "Start the node. If it runs, compare its fsync times and its network with those of the other nodes."
 
       - alert: QuorateClockOff
-        expr: "abs(quorate_clock_skew_ms) > 1000"
+        expr: "abs(quorate_peer_clock_skew_seconds) > 1"
         for: 5m
         labels: { severity: warning }
         annotations:
@@ -81,7 +81,7 @@ groups:
           action: "Compare the fsync and apply times in the dashboard. Slow the clients down, or use faster disks."
 
       - alert: QuorateMessagesRefused
-        expr: "increase(quorate_peer_messages_refused_total[15m]) > 0"
+        expr: "increase(quorate_peer_invalid_messages_total[15m]) > 0"
         labels: { severity: critical }
         annotations:
           summary: "A node has received messages that no correct node sends, and has closed their connections."
@@ -89,7 +89,7 @@ groups:
           action: "Read the log of the node, which names the sender. Stop the sender until you know the cause."
 
       - alert: QuorateTimersLate
-        expr: "quorate_timer_late_ms > 5000"
+        expr: "quorate_timer_lag_seconds > 5"
         for: 1m
         labels: { severity: warning }
         annotations:

@@ -7,18 +7,18 @@ tests:
       - { series: 'quorate_leader{job="a", instance="1"}', values: "0x60" }
       - { series: 'quorate_voters{job="a", instance="1"}', values: "3x60" }
       - { series: 'quorate_voters_active{job="a", instance="1"}', values: "2x60" }
-      - { series: 'quorate_log_paused{job="a", instance="1"}', values: "1x60" }
+      - { series: 'quorate_disk_full{job="a", instance="1"}', values: "1x60" }
       - { series: 'quorate_fsync_seconds_bucket{job="a", instance="1", le="0.131072"}', values: "0+98x60" }
       - { series: 'quorate_fsync_seconds_bucket{job="a", instance="1", le="0.262144"}', values: "0+98x60" }
       - { series: 'quorate_fsync_seconds_bucket{job="a", instance="1", le="+Inf"}', values: "0+100x60" }
       - { series: 'quorate_peer_lag_entries{job="a", instance="1", peer="2"}', values: "20000x60" }
-      - { series: 'quorate_clock_skew_ms{job="a", instance="1", peer="2"}', values: "-2000x60" }
+      - { series: 'quorate_peer_clock_skew_seconds{job="a", instance="1", peer="2"}', values: "-2x60" }
       - { series: 'quorate_snapshots_failed_total{job="a", instance="1"}', values: "0+1x60" }
       - { series: 'quorate_divergences_total{job="a", instance="1"}', values: "1x60" }
       - { series: 'quorate_proposals_total{job="a", instance="1", outcome="overloaded"}', values: "0+5x60" }
       - { series: 'quorate_inbox_overloaded_total{job="a", instance="1"}', values: "0x60" }
-      - { series: 'quorate_peer_messages_refused_total{job="a", instance="1"}', values: "0+1x60" }
-      - { series: 'quorate_timer_late_ms{job="a", instance="1"}', values: "9000x60" }
+      - { series: 'quorate_peer_invalid_messages_total{job="a", instance="1"}', values: "0+1x60" }
+      - { series: 'quorate_timer_lag_seconds{job="a", instance="1"}', values: "9x60" }
       - { series: 'quorate_peer_connected{job="a", instance="1", peer="2"}', values: "0x60" }
       - { series: 'quorate_certificate_expiry_timestamp_seconds{job="a", instance="1", certificate="node"}', values: "86400x60" }
       - { series: 'quorate_certificate_expiry_timestamp_seconds{job="a", instance="1", certificate="ca"}', values: "864000x60" }
@@ -56,18 +56,18 @@ tests:
       - { series: 'quorate_voters{job="a", instance="2"}', values: "3x60" }
       - { series: 'quorate_voters_active{job="a", instance="1"}', values: "3x60" }
       - { series: 'quorate_voters_active{job="a", instance="2"}', values: "0x60" }
-      - { series: 'quorate_log_paused{job="a", instance="1"}', values: "0x60" }
+      - { series: 'quorate_disk_full{job="a", instance="1"}', values: "0x60" }
       - { series: 'quorate_fsync_seconds_bucket{job="a", instance="1", le="0.131072"}', values: "0+100x60" }
       - { series: 'quorate_fsync_seconds_bucket{job="a", instance="1", le="+Inf"}', values: "0+100x60" }
       # A burst of writes: the peer catches up again and again.
       - { series: 'quorate_peer_lag_entries{job="a", instance="1", peer="2"}', values: "20000 0 20000 0 20000 0 20000 0 20000 0 20000 0 20000" }
-      - { series: 'quorate_clock_skew_ms{job="a", instance="1", peer="2"}', values: "20x60" }
+      - { series: 'quorate_peer_clock_skew_seconds{job="a", instance="1", peer="2"}', values: "0.02x60" }
       - { series: 'quorate_snapshots_failed_total{job="a", instance="1"}', values: "2x60" }
       - { series: 'quorate_divergences_total{job="a", instance="1"}', values: "0x60" }
       - { series: 'quorate_proposals_total{job="a", instance="1", outcome="overloaded"}', values: "7x60" }
       - { series: 'quorate_inbox_overloaded_total{job="a", instance="1"}', values: "0x60" }
-      - { series: 'quorate_peer_messages_refused_total{job="a", instance="1"}', values: "0x60" }
-      - { series: 'quorate_timer_late_ms{job="a", instance="1"}', values: "12x60" }
+      - { series: 'quorate_peer_invalid_messages_total{job="a", instance="1"}', values: "0x60" }
+      - { series: 'quorate_timer_lag_seconds{job="a", instance="1"}', values: "0.012x60" }
       # A restart of a peer, a short outage of a receiver, and 15 days left.
       - { series: 'quorate_peer_connected{job="a", instance="1", peer="2"}', values: "1x4 0x2 1x50" }
       - { series: 'quorate_webhook_failing{job="a", instance="1", webhook="mail"}', values: "0x4 1x2 0x50" }

@@ -1,101 +1,206 @@
-//! The settings of a node: all limits with their units, defaults for a local network, and the check that the values
-//! fit together.
+//! [`Config`]: the timeouts and limits of a node.
 
 use std::time::Duration;
 
 use quorate_raft::config::{LeaseConfig, MAX_PRIORITY};
+use quorate_raft::level::Level;
 use quorate_transport::{MAX_WIRE_VERSION, MIN_WIRE_VERSION};
 
-/// The settings of a node. The defaults suit nodes in one data centre; all limits are for one node.
-#[derive(Clone, Debug)]
+use crate::error::ConfigError;
+
+/// Half of a network frame: a message may exceed `max_append_bytes` by one command, and must still fit.
+const MAX_COMMAND_BYTES: usize = 8 << 20;
+/// This much may be written to one segment at once.
+const MAX_WRITE_BYTES: usize = 256 << 20;
+const MAX_SNAPSHOT_CHUNK_BYTES: usize = 4 << 20;
+/// Recovery refuses to open larger segments.
+const MAX_SEGMENT_BYTES: u64 = 1 << 30;
+/// The part of a segment that is set aside for headers.
+const SEGMENT_OVERHEAD_BYTES: u64 = 64 << 10;
+/// Keeps sums of ticks from overflowing.
+const MAX_TIMEOUT: Duration = Duration::from_secs(24 * 60 * 60);
+
+/// The timeouts and limits of a node.
+///
+/// The defaults suit nodes in one data center. All limits are per node, and nodes may use different
+/// values unless a field says otherwise.
+///
+/// # Examples
+///
+/// Slow the timers down for a cluster that spans continents:
+///
+/// ```
+/// use std::time::Duration;
+///
+/// let mut config = quorate::Config::default();
+/// config.heartbeat = Duration::from_millis(300);
+/// config.election_timeout = Duration::from_secs(3);
+/// assert!(config.validate().is_ok());
+/// ```
+#[derive(Clone, PartialEq, Eq, Debug)]
+#[non_exhaustive]
 pub struct Config {
-    /// The unit of time of the protocol. All timers count ticks.
-    pub tick: Duration,
-    /// A follower that receives nothing from a leader for this long, plus a random time of up to the same length,
-    /// starts an election.
-    pub election_timeout: Duration,
-    /// The time between two heartbeats of a leader. At most a third of the election timeout.
-    pub heartbeat: Duration,
-    /// The priority of this node as a leader, from 0 to 100. When the cluster is idle, the leadership moves to a
-    /// healthy, up-to-date voter of higher priority. A node of priority 0 leads only while no other node can.
-    pub priority: u8,
-    /// A proposal without an answer fails after this time with `TimedOut`, or with `NoLeader` if it never left the node. The value is capped at 30
-    /// seconds: after that, the cluster may have forgotten the idempotency key, and a retry by the node could apply the command twice.
-    pub proposal_timeout: Duration,
-    /// A read that no quorum has confirmed fails after this time with `TimedOut`.
-    pub read_timeout: Duration,
-    /// How the leader confirms that a linearizable read misses no write.
-    pub reads: Reads,
-    /// With [`Reads::Lease`]: by how many percent the clock of one node may run faster than that of another, from 1 to 100.
-    /// To allow for this drift, the leader shortens its lease to `election_timeout / (1 + percent / 100)`, minus a
-    /// millisecond. If the real drift is larger, a read may miss the newest writes; nothing else goes wrong.
-    pub max_clock_drift_percent: u64,
-    /// The most inputs that may wait in the queue of the node's main loop. Above this limit, callers get `Overloaded`, and the node reads messages
-    /// from peers more slowly.
-    pub max_inbox_len: usize,
-    /// The most bytes of commands that may wait in the queue of the node's main loop. Above this limit, callers get `Overloaded`.
-    pub max_inbox_bytes: usize,
-    /// The most inputs (proposals, messages and so on) that the node's main loop handles in one turn. The inputs of a turn share one disk write.
-    /// After a short turn, the disk and the peers can start their work while the loop handles the next inputs.
-    pub max_turn_len: usize,
-    /// The largest command in bytes.
-    pub max_command_bytes: usize,
-    /// The limit on the total size of the commands that wait for an answer on this node, in bytes. Commands that peers have forwarded do not count.
-    pub max_pending_bytes: usize,
-    /// The most bytes of uncommitted entries that a leader holds.
-    pub max_uncommitted_bytes: usize,
-    /// The most bytes of recent entries that are kept in memory. Older entries are read from the log.
-    pub max_window_bytes: usize,
-    /// The size limit for the entries in one message to a peer, in bytes.
-    pub max_append_bytes: usize,
-    /// How many messages with entries one peer may leave unanswered.
-    pub max_inflight_appends: usize,
-    /// How many bytes of entries one peer may leave unanswered.
-    pub max_inflight_bytes: usize,
-    /// How many messages may wait for the connection to one peer. Must exceed `max_inflight_appends`.
-    pub max_peer_queue_len: usize,
-    /// The size of a log file in bytes. The space is reserved when the file is created. When a file is half full, the node may
-    /// create the next one.
-    pub segment_bytes: u64,
-    /// The node takes a snapshot when the log has grown by this many bytes, or by the size of the last snapshot if that is larger.
-    pub min_snapshot_log_bytes: u64,
-    /// A second trigger for snapshots: the log has grown by this many entries, and their total size is at least a quarter of
-    /// the last snapshot's size.
-    pub min_snapshot_entries: u64,
-    /// How many bytes of snapshots this node sends in a second, to all peers together.
-    pub snapshot_send_bytes_per_second: u64,
-    /// The size of the chunks in which a snapshot is checked and sent, in bytes.
-    pub snapshot_chunk_bytes: usize,
-    /// The maximum difference between the timestamps of entries and the wall clocks of a quorum. A clock that differs by more causes a warning.
-    /// Safety does not depend on timestamps.
+    /// The resolution of all protocol timers. Other durations are rounded down to whole ticks.
     ///
-    /// The default is one second, although synchronised clocks differ by only about 10 ms. The margin is needed because a peer's last report of its
-    /// time may be up to ten heartbeats old.
+    /// Defaults to 10 ms; the minimum is 1 ms. A shorter tick makes timers more precise, and wakes the node
+    /// more often.
+    pub tick: Duration,
+    /// How long a follower waits without hearing from the leader before it starts an election. Each wait is
+    /// randomized between this value and twice this value.
+    ///
+    /// Defaults to 1 s, and must be at least three heartbeats. A lower value replaces a hung leader sooner,
+    /// but lets shorter disk or network stalls cause needless elections.
+    pub election_timeout: Duration,
+    /// The interval between the leader's heartbeats.
+    ///
+    /// Defaults to 100 ms, and must be at least one tick. Each heartbeat costs one small round trip per peer.
+    pub heartbeat: Duration,
+    /// How strongly this node is preferred as leader, from 0 to 100. While the cluster is idle, leadership
+    /// moves to a healthy, up-to-date voter with a higher priority. A node with priority 0 only leads if no
+    /// other node can.
+    ///
+    /// Defaults to 100. Proposals wait briefly during each move.
+    pub priority: u8,
+    /// How long a proposal waits for its reply. It then fails with `TimedOut`, or with `NoLeader` if it never
+    /// left this node.
+    ///
+    /// Defaults to 10 s, and must be at least `election_timeout`. Values above 30 s act as 30 s, because the
+    /// node's own retries are only deduplicated for that long. A longer timeout rides out longer outages, but
+    /// more proposals pile up meanwhile.
+    pub proposal_timeout: Duration,
+    /// How long a linearizable read waits for confirmation before it fails with `TimedOut`.
+    ///
+    /// Defaults to 5 s, and must be between `election_timeout` and one day.
+    pub read_timeout: Duration,
+    /// How the leader confirms linearizable reads. Must be the same on all nodes.
+    ///
+    /// Defaults to [`ReadMode::ReadIndex`].
+    pub read_mode: ReadMode,
+    /// With [`ReadMode::Lease`], how much faster one node's clock may run than another's, in percent. The
+    /// leader shortens its lease to `election_timeout / (1 + percent / 100)`, minus 1 ms.
+    ///
+    /// Defaults to 10, and must be between 1 and 100. If the real drift is larger, a read may miss recent
+    /// writes; writes stay safe.
+    pub max_clock_drift_percent: u64,
+    /// The capacity of the event loop's inbox, in events. When it is full, calls fail with `Overloaded` and
+    /// peers are slowed down by TCP.
+    ///
+    /// Defaults to 16,384. A larger inbox absorbs larger bursts, and adds latency under overload.
+    pub max_inbox_len: usize,
+    /// The total size of the commands in the inbox, in bytes, above which proposals fail with `Overloaded`.
+    ///
+    /// Defaults to 64 MiB, and must be at least `max_command_bytes`. This memory is part of
+    /// `max_pending_bytes`.
+    pub max_inbox_bytes: usize,
+    /// The maximum number of events that the event loop handles in one turn. They share one disk write.
+    ///
+    /// Defaults to 256. Longer turns make larger batches; shorter ones let the disk and the peers start on one
+    /// batch while the loop prepares the next.
+    pub max_turn_len: usize,
+    /// The maximum size of an encoded command, in bytes. Larger commands fail with `TooLarge`.
+    ///
+    /// Defaults to 1 MiB; the maximum is 8 MiB. A large command delays every command behind it.
+    pub max_command_bytes: usize,
+    /// The total size of local callers' commands that have no reply yet, in bytes, above which proposals fail
+    /// with `Overloaded`. Commands forwarded by peers do not count.
+    ///
+    /// Defaults to 64 MiB, and must be at least `max_command_bytes`. The node may use this much memory.
+    pub max_pending_bytes: usize,
+    /// The total size of a leader's uncommitted entries, in bytes, above which proposals fail with
+    /// `Overloaded`.
+    ///
+    /// Defaults to 64 MiB, and must be between `max_command_bytes` and 256 MiB. A leader that has lost its
+    /// quorum may use this much memory.
+    pub max_uncommitted_bytes: usize,
+    /// The size of the in-memory cache of recent entries, in bytes. A follower that lags by more is served
+    /// from disk.
+    ///
+    /// Defaults to 64 MiB, and must be at least `max_command_bytes`. The node may use twice this much memory
+    /// while its disk or state machine is behind.
+    pub max_window_bytes: usize,
+    /// The size of the entries in one message to a peer, in bytes. A message always has at least one entry.
+    ///
+    /// Defaults to 1 MiB; the maximum is 8 MiB. Larger messages have less overhead, but delay heartbeats on a
+    /// slow link.
+    pub max_append_bytes: usize,
+    /// The maximum number of unacknowledged messages with entries, per peer.
+    ///
+    /// Defaults to 64. A deeper pipeline hides more network latency, and resends more after a loss.
+    pub max_inflight_appends: usize,
+    /// The total size of unacknowledged entries, per peer, in bytes. Replication cannot go faster than this
+    /// much per round trip.
+    ///
+    /// Defaults to 16 MiB; the maximum is 256 MiB. The leader may buffer this much for each peer.
+    pub max_inflight_bytes: usize,
+    /// The capacity of each connection's send queue, in messages. When it is full, messages are dropped and
+    /// Raft resends them.
+    ///
+    /// Defaults to 4,096, and must exceed `max_inflight_appends`. Each queue is also limited to 64 MiB.
+    pub max_peer_queue_len: usize,
+    /// The size of a log segment file, in bytes.
+    ///
+    /// Defaults to 16 MiB. Must be a multiple of 512, at least twice `max_command_bytes` plus 64 KiB, and at
+    /// most 1 GiB. The current and the next segment are preallocated, and compaction frees whole segments.
+    pub segment_bytes: u64,
+    /// How much the log must grow before the node takes a snapshot, in bytes. If the last snapshot is larger
+    /// than this, its size is used instead.
+    ///
+    /// Defaults to 64 MiB. A lower value saves disk space and shortens restarts, but writes the whole state
+    /// more often.
+    pub min_snapshot_log_bytes: u64,
+    /// A second snapshot trigger, for small commands: the log has grown by this many entries, and by at least a
+    /// quarter of the size of the last snapshot.
+    ///
+    /// Defaults to 500,000. The trade-off is the same as for `min_snapshot_log_bytes`.
+    pub min_snapshot_entries: u64,
+    /// The rate at which this node sends snapshots to all peers together, in bytes per second.
+    ///
+    /// Defaults to 64 MiB; the minimum is 1,000. A higher rate brings a new node up sooner, and competes with
+    /// replication for disk and network bandwidth.
+    pub snapshot_send_bytes_per_second: u64,
+    /// The size of the chunks in which snapshots are checksummed and sent, in bytes.
+    ///
+    /// Defaults to 256 KiB; the maximum is 4 MiB. A transfer keeps eight chunks in flight, so larger chunks are
+    /// faster on a long link, and use more memory.
+    pub snapshot_chunk_bytes: usize,
+    /// How far entry timestamps may deviate from the wall clocks of a quorum. A clock that is off by more is
+    /// logged as a warning. Safety never depends on timestamps.
+    ///
+    /// Defaults to 1 s, and must be at least three heartbeats. Synchronized clocks agree far more closely, but a
+    /// peer's last report of its time may be ten heartbeats old.
     pub max_clock_skew: Duration,
-    /// The newest version of the wire format that this node offers. Each connection uses the newest version that both sides support, so an upgrade
-    /// needs no change of this setting. A lower value makes the node talk to its peers like an older release.
+    /// The newest version of the wire protocol that this node offers. Each connection uses the newest version
+    /// that both ends support, so upgrades need no change here.
+    ///
+    /// Defaults to the newest version in this release. A lower value makes the node behave like an older one.
     pub max_wire_version: u16,
-    /// Caps the feature level that this node reports to the leader; the default is
-    /// [`StateMachine::max_feature_level`](crate::StateMachine::max_feature_level). Use the cap to keep a downgrade possible: the leader raises the
-    /// cluster's level only when all members report a higher level, and until then all nodes can return to the older release.
+    /// Caps the feature level that this node reports. The cluster only raises its level once all members report
+    /// a higher one, so the cap keeps a downgrade possible, and new features disabled.
+    ///
+    /// Defaults to `None`, which reports
+    /// [`StateMachine::max_feature_level`](crate::StateMachine::max_feature_level).
     pub max_feature_level: Option<u16>,
-    /// Like `max_feature_level`, but for the feature level of the Quorate library itself, not that of the state machine.
+    /// Like `max_feature_level`, but for the feature level of Quorate itself.
+    ///
+    /// Defaults to `None`.
     pub max_engine_level: Option<u16>,
 }
 
-/// How the leader confirms that a linearizable read misses no write.
-#[derive(Copy, Clone, PartialEq, Eq, Debug, Default)]
-pub enum Reads {
-    /// The leader asks a quorum whether it still leads, once for all waiting reads. Depends on no clock.
+/// How the leader confirms that it is still the leader before it serves a linearizable read.
+#[derive(Copy, Clone, PartialEq, Eq, Hash, Debug, Default)]
+#[non_exhaustive]
+pub enum ReadMode {
+    /// Exchange heartbeats with a quorum, once for all waiting reads (Raft thesis, section 6.4). Costs a network
+    /// round trip, and does not depend on clocks.
     #[default]
-    Round,
-    /// The leader confirms reads at once while it holds a lease: a quorum has promised not to vote for another node. Without a lease, the leader asks
-    /// a quorum whether it still leads.
+    ReadIndex,
+    /// Skip the round trip while a quorum has promised not to vote for another node (section 6.4.1), and fall
+    /// back to `ReadIndex` otherwise. Requires that clocks run at the same rate, within
+    /// [`Config::max_clock_drift_percent`].
     ///
-    /// All nodes must use the same `Reads` setting. Their clocks must run at the same speed, within [`Config::max_clock_drift_percent`].
-    ///
-    /// After a node starts, it waits one election timeout before it votes, because an earlier promise may still be valid. Before you switch a node
-    /// back to `Round` or shorten its `election_timeout`, keep the node stopped for the length of the old election timeout.
+    /// A node that starts does not vote for one election timeout, because an earlier promise may still hold.
+    /// Before you switch a node back to `ReadIndex` or shorten its `election_timeout`, keep it stopped for the
+    /// old election timeout.
     Lease,
 }
 
@@ -108,7 +213,7 @@ impl Default for Config {
             priority: MAX_PRIORITY,
             proposal_timeout: Duration::from_secs(10),
             read_timeout: Duration::from_secs(5),
-            reads: Reads::Round,
+            read_mode: ReadMode::ReadIndex,
             max_clock_drift_percent: 10,
             max_inbox_len: 16 * 1024,
             max_inbox_bytes: 64 << 20,
@@ -134,134 +239,158 @@ impl Default for Config {
     }
 }
 
+/// Fails with "`setting` must be `requirement`" unless `holds`.
+fn require(setting: &'static str, holds: bool, requirement: &str) -> Result<(), ConfigError> {
+    if holds { Ok(()) } else { Err(ConfigError::new(setting, format!("{setting} must be {requirement}"))) }
+}
+
 impl Config {
-    /// Checks that the settings are valid and consistent with each other.
+    /// Checks that every setting is in range and consistent with the others.
+    /// [`NodeBuilder::start`](crate::NodeBuilder::start) does this too.
     ///
     /// # Errors
-    /// A description of the first invalid setting.
-    pub fn validate(&self) -> Result<(), String> {
-        let rules = [
-            (self.priority <= MAX_PRIORITY, "priority must be between 0 and 100"),
-            (self.max_inbox_len > 0, "max_inbox_len must be at least 1"),
-            (self.max_turn_len > 0, "max_turn_len must be at least 1"),
-            (self.max_command_bytes > 0, "max_command_bytes must be at least 1"),
-            (
-                self.max_command_bytes <= COMMAND_BYTES_CAP,
-                "max_command_bytes must be at most 8 MiB: a command travels in one frame of 16 MiB, perhaps with others",
-            ),
-            (
-                self.max_append_bytes <= COMMAND_BYTES_CAP,
-                "max_append_bytes must be at most 8 MiB: the entries of one message travel in one frame of 16 MiB",
-            ),
-            (
-                self.max_inbox_bytes >= self.max_command_bytes,
-                "max_inbox_bytes must be at least max_command_bytes",
-            ),
-            (
-                self.max_pending_bytes >= self.max_command_bytes,
-                "max_pending_bytes must be at least max_command_bytes",
-            ),
-            (
-                self.max_uncommitted_bytes >= self.max_command_bytes,
-                "max_uncommitted_bytes must be at least max_command_bytes",
-            ),
-            (
-                self.max_window_bytes >= self.max_command_bytes,
-                "max_window_bytes must be at least max_command_bytes",
-            ),
-            (
-                self.max_uncommitted_bytes <= WRITE_BYTES_CAP && self.max_inflight_bytes <= WRITE_BYTES_CAP,
-                "max_uncommitted_bytes and max_inflight_bytes must be at most 256 MiB: that much data may be written at once \
-                 into one file of at most 1 GiB",
-            ),
-            (self.max_inflight_appends > 0, "max_inflight_appends must be at least 1"),
-            (
-                self.max_peer_queue_len > self.max_inflight_appends,
-                "max_peer_queue_len must exceed max_inflight_appends, or a full pipeline drops its own messages",
-            ),
-            (
-                self.segment_bytes >= 2 * self.max_command_bytes as u64 + SEGMENT_OVERHEAD_BYTES,
-                "segment_bytes must be at least twice max_command_bytes plus 64 KiB",
-            ),
-            (
-                self.segment_bytes.is_multiple_of(512) && self.segment_bytes <= SEGMENT_BYTES_CAP,
-                "segment_bytes must be a multiple of 512 and at most 1 GiB",
-            ),
-            (self.min_snapshot_log_bytes > 0, "min_snapshot_log_bytes must be at least 1"),
-            (self.min_snapshot_entries > 0, "min_snapshot_entries must be at least 1"),
-            (
-                self.snapshot_send_bytes_per_second >= 1_000,
-                "snapshot_send_bytes_per_second must be at least 1,000, or a snapshot never arrives",
-            ),
-            (
-                (1..=SNAPSHOT_CHUNK_BYTES_CAP).contains(&self.snapshot_chunk_bytes),
-                "snapshot_chunk_bytes must be between 1 and 4 MiB: a chunk travels in one frame",
-            ),
-        ];
-        match self.rules_of_time().iter().chain(&rules).find(|(holds, _)| !holds) {
-            Some((_, what)) => Err((*what).to_string()),
-            None => Ok(()),
+    ///
+    /// Returns the first invalid setting.
+    ///
+    /// # Examples
+    ///
+    /// ```
+    /// let mut config = quorate::Config::default();
+    /// config.priority = 101;
+    ///
+    /// let error = config.validate().unwrap_err();
+    /// assert_eq!(error.setting(), "priority");
+    /// assert_eq!(error.to_string(), "priority must be between 0 and 100");
+    /// ```
+    pub fn validate(&self) -> Result<(), ConfigError> {
+        self.validate_timing()?;
+        self.validate_queues()?;
+        self.validate_storage()?;
+        require("priority", self.priority <= MAX_PRIORITY, "between 0 and 100")?;
+        require("max_feature_level", self.max_feature_level != Some(0), "at least 1")?;
+        require("max_engine_level", self.max_engine_level != Some(0), "at least 1")?;
+        require(
+            "max_wire_version",
+            (MIN_WIRE_VERSION..=MAX_WIRE_VERSION).contains(&self.max_wire_version),
+            "a version that this release supports",
+        )
+    }
+
+    fn validate_timing(&self) -> Result<(), ConfigError> {
+        let three_heartbeats = self.heartbeat.saturating_mul(3);
+        require("tick", self.tick >= Duration::from_millis(1), "at least 1 ms")?;
+        require("heartbeat", self.heartbeat >= self.tick, "at least one tick")?;
+        require(
+            "election_timeout",
+            self.election_timeout >= three_heartbeats,
+            "at least three heartbeats, or a single lost heartbeat causes an election",
+        )?;
+        for (setting, timeout) in
+            [("proposal_timeout", self.proposal_timeout), ("read_timeout", self.read_timeout)]
+        {
+            require(setting, timeout >= self.election_timeout, "at least election_timeout")?;
+            require(setting, timeout <= MAX_TIMEOUT, "at most one day")?;
         }
+        require(
+            "max_clock_skew",
+            self.max_clock_skew >= three_heartbeats,
+            "at least three heartbeats, because nodes report their clocks in heartbeat responses",
+        )?;
+        require(
+            "max_clock_drift_percent",
+            (1..=100).contains(&self.max_clock_drift_percent),
+            "between 1 and 100",
+        )?;
+        require(
+            "heartbeat",
+            self.lease()
+                .is_none_or(|lease| self.heartbeat < Duration::from_micros(lease.lease_us(lease.promise_us))),
+            "shorter than the lease, which is election_timeout / (1 + max_clock_drift_percent / 100) minus 1 ms",
+        )
     }
 
-    /// Checks the timing settings (tick, heartbeat, timeouts, clocks) and the limits on feature levels and on the wire version. For each rule,
-    /// returns whether the rule holds, and its error message.
-    fn rules_of_time(&self) -> [(bool, &'static str); 12] {
-        [
-            (self.tick >= Duration::from_millis(1), "tick must be at least 1 ms"),
-            (self.heartbeat >= self.tick, "heartbeat must be at least one tick"),
-            (
-                self.election_timeout >= self.heartbeat * 3,
-                "election_timeout must be at least three heartbeats, or one lost heartbeat causes an election",
-            ),
-            (
-                self.proposal_timeout >= self.election_timeout,
-                "proposal_timeout must be at least election_timeout",
-            ),
-            (self.read_timeout >= self.election_timeout, "read_timeout must be at least election_timeout"),
-            (
-                self.proposal_timeout <= TIMEOUT_CAP && self.read_timeout <= TIMEOUT_CAP,
-                "proposal_timeout and read_timeout must be at most a day",
-            ),
-            (
-                self.max_clock_skew >= self.heartbeat * 3,
-                "max_clock_skew must be at least three heartbeats: nodes report their clocks in heartbeat replies",
-            ),
-            (self.max_feature_level != Some(0), "max_feature_level must be at least 1"),
-            (self.max_engine_level != Some(0), "max_engine_level must be at least 1"),
-            (
-                (MIN_WIRE_VERSION..=MAX_WIRE_VERSION).contains(&self.max_wire_version),
-                "max_wire_version must be one that this release knows",
-            ),
-            (
-                (1..=100).contains(&self.max_clock_drift_percent),
-                "max_clock_drift_percent must be between 1 and 100: clocks always drift a little",
-            ),
-            (
-                self.lease().is_none_or(|lease| {
-                    self.heartbeat < Duration::from_micros(lease.lease_us(lease.promise_us))
-                }),
-                "heartbeat must be shorter than a lease, which is election_timeout / (1 + max_clock_drift_percent / 100) minus 1 ms: otherwise \
-                 each lease expires before it is renewed",
-            ),
-        ]
+    fn validate_queues(&self) -> Result<(), ConfigError> {
+        for (setting, value) in [
+            ("max_inbox_len", self.max_inbox_len),
+            ("max_turn_len", self.max_turn_len),
+            ("max_command_bytes", self.max_command_bytes),
+            ("max_inflight_appends", self.max_inflight_appends),
+        ] {
+            require(setting, value > 0, "at least 1")?;
+        }
+        for (setting, bytes) in
+            [("max_command_bytes", self.max_command_bytes), ("max_append_bytes", self.max_append_bytes)]
+        {
+            require(setting, bytes <= MAX_COMMAND_BYTES, "at most 8 MiB, half of a network frame")?;
+        }
+        for (setting, bytes) in [
+            ("max_inbox_bytes", self.max_inbox_bytes),
+            ("max_pending_bytes", self.max_pending_bytes),
+            ("max_uncommitted_bytes", self.max_uncommitted_bytes),
+            ("max_window_bytes", self.max_window_bytes),
+        ] {
+            require(setting, bytes >= self.max_command_bytes, "at least max_command_bytes")?;
+        }
+        for (setting, bytes) in [
+            ("max_uncommitted_bytes", self.max_uncommitted_bytes),
+            ("max_inflight_bytes", self.max_inflight_bytes),
+        ] {
+            require(setting, bytes <= MAX_WRITE_BYTES, "at most 256 MiB")?;
+        }
+        require(
+            "max_peer_queue_len",
+            self.max_peer_queue_len > self.max_inflight_appends,
+            "greater than max_inflight_appends, or a full pipeline drops its own messages",
+        )
     }
 
-    /// Returns the settings for read leases; `None` if leases are off. A follower promises the leader not to vote for
-    /// another node. The promise lasts only for the minimum election timeout, so it never delays an election.
+    fn validate_storage(&self) -> Result<(), ConfigError> {
+        require(
+            "segment_bytes",
+            self.segment_bytes >= 2 * self.max_command_bytes as u64 + SEGMENT_OVERHEAD_BYTES,
+            "at least twice max_command_bytes plus 64 KiB",
+        )?;
+        require(
+            "segment_bytes",
+            self.segment_bytes.is_multiple_of(512) && self.segment_bytes <= MAX_SEGMENT_BYTES,
+            "a multiple of 512 and at most 1 GiB",
+        )?;
+        require("min_snapshot_log_bytes", self.min_snapshot_log_bytes > 0, "at least 1")?;
+        require("min_snapshot_entries", self.min_snapshot_entries > 0, "at least 1")?;
+        require(
+            "snapshot_send_bytes_per_second",
+            self.snapshot_send_bytes_per_second >= 1_000,
+            "at least 1,000",
+        )?;
+        require(
+            "snapshot_chunk_bytes",
+            (1..=MAX_SNAPSHOT_CHUNK_BYTES).contains(&self.snapshot_chunk_bytes),
+            "between 1 byte and 4 MiB",
+        )
+    }
+
+    /// Returns the lease settings if leases are enabled. A follower's promise not to vote lasts for the minimum
+    /// election timeout, so it never delays an election.
     pub(crate) fn lease(&self) -> Option<LeaseConfig> {
         let promise = self.duration_of(self.ticks(self.election_timeout));
         let promise_us = u64::try_from(promise.as_micros()).unwrap_or(u64::MAX);
         let max_clock_drift_percent = self.max_clock_drift_percent;
-        (self.reads == Reads::Lease).then_some(LeaseConfig { promise_us, max_clock_drift_percent })
+        (self.read_mode == ReadMode::Lease).then_some(LeaseConfig { promise_us, max_clock_drift_percent })
     }
 
-    /// Converts ticks to a duration.
+    /// Applies `max_feature_level` and `max_engine_level` to the level that the binary supports.
+    pub(crate) fn cap_level(&self, supported: Level) -> Level {
+        supported.pointwise_min(Level {
+            engine: self.max_engine_level.unwrap_or(u16::MAX),
+            machine: self.max_feature_level.unwrap_or(u16::MAX),
+        })
+    }
+
     pub(crate) fn duration_of(&self, ticks: u64) -> Duration {
         self.tick.saturating_mul(u32::try_from(ticks).unwrap_or(u32::MAX))
     }
 
-    /// Converts a rate per second to a rate per tick, at least one.
+    /// Converts a rate per second to a rate per tick, of at least one.
     pub(crate) fn per_tick(&self, per_second: u64) -> u64 {
         let tick_us = u64::try_from(self.tick.as_micros()).unwrap_or(u64::MAX);
         (per_second.saturating_mul(tick_us) / 1_000_000).max(1)
@@ -273,38 +402,30 @@ impl Config {
     }
 }
 
-/// The largest valid `max_command_bytes` and `max_append_bytes`: half the size limit of a network frame. A batch of entries
-/// may exceed `max_append_bytes` by one command, and must still fit into one frame to be replicated.
-const COMMAND_BYTES_CAP: usize = 8 << 20;
-/// The largest valid `max_uncommitted_bytes` and `max_inflight_bytes`.
-const WRITE_BYTES_CAP: usize = 256 << 20;
-/// The largest valid `snapshot_chunk_bytes`.
-const SNAPSHOT_CHUNK_BYTES_CAP: usize = 4 << 20;
-/// The largest valid `segment_bytes`. A starting node refuses to open larger log files.
-const SEGMENT_BYTES_CAP: u64 = 1 << 30;
-/// The longest valid timeout for callers: sums of ticks must not overflow.
-const TIMEOUT_CAP: Duration = Duration::from_secs(24 * 60 * 60);
-/// The number of bytes in a log segment that are set aside for overhead, and are not available for commands.
-const SEGMENT_OVERHEAD_BYTES: u64 = 64 << 10;
-
 #[cfg(test)]
 mod tests {
     use std::time::Duration;
 
-    use super::Config;
+    use super::{Config, ReadMode};
 
-    /// Valid settings must not stop replication (an entry that fits into no frame), must not create a file that
-    /// recovery refuses, and must not cause a panic in a thread.
+    fn invalid_setting(config: &Config) -> &'static str {
+        let error = config.validate().expect_err("the configuration is invalid");
+        assert!(error.to_string().starts_with(error.setting()), "{error}");
+        error.setting()
+    }
+
+    /// Valid settings must not stall replication (with an entry that fits in no frame), create a file that
+    /// recovery rejects, or cause a panic.
     #[test]
-    fn settings_that_would_stop_a_running_cluster_are_refused_at_the_start() {
+    fn settings_that_would_break_a_running_cluster_are_rejected() {
         let with = |change: fn(&mut Config)| {
             let mut config = Config { segment_bytes: 256 << 20, ..Config::default() };
             change(&mut config);
-            config.validate()
+            config
         };
-        assert_eq!(with(|config| config.max_command_bytes = 8 << 20), Ok(()));
+        assert_eq!(with(|config| config.max_command_bytes = 8 << 20).validate(), Ok(()));
         type Change = fn(&mut Config);
-        let refused: [(&str, Change); 8] = [
+        let rejected: [(&str, Change); 9] = [
             ("max_command_bytes", |config| config.max_command_bytes = (8 << 20) + 1),
             ("max_append_bytes", |config| config.max_append_bytes = 32 << 20),
             ("max_uncommitted_bytes", |config| config.max_uncommitted_bytes = 1 << 30),
@@ -313,43 +434,46 @@ mod tests {
             ("segment_bytes", |config| config.segment_bytes = 2 << 30),
             ("proposal_timeout", |config| config.proposal_timeout = Duration::MAX),
             ("read_timeout", |config| config.read_timeout = Duration::MAX),
+            ("election_timeout", |config| config.heartbeat = Duration::MAX),
         ];
-        for (name, change) in refused {
-            let verdict = with(change).expect_err("the setting is out of its range");
-            assert!(verdict.contains(name), "{verdict} does not name {name}");
+        for (setting, change) in rejected {
+            assert_eq!(invalid_setting(&with(change)), setting);
         }
     }
 
     #[test]
-    fn the_defaults_fit_together_and_each_contradiction_is_named() {
-        assert_eq!(Config::default().validate(), Ok(()));
-        let slow = Config { heartbeat: Config::default().election_timeout, ..Config::default() };
-        assert!(slow.validate().expect_err("heartbeat equals election timeout").contains("election_timeout"));
-        let small = Config { segment_bytes: 4096, ..Config::default() };
-        assert!(small.validate().expect_err("a segment smaller than a command").contains("segment_bytes"));
-        let drift = Config { max_clock_drift_percent: 0, ..Config::default() };
-        assert!(drift.validate().expect_err("no two clocks run alike").contains("max_clock_drift_percent"));
-        let short = Config {
-            reads: super::Reads::Lease,
+    fn defaults_are_valid_and_contradictions_name_the_setting() {
+        let default = Config::default;
+        assert_eq!(default().validate(), Ok(()));
+        for (setting, config) in [
+            ("election_timeout", Config { heartbeat: default().election_timeout, ..default() }),
+            ("segment_bytes", Config { segment_bytes: 4096, ..default() }),
+            ("max_clock_drift_percent", Config { max_clock_drift_percent: 0, ..default() }),
+            ("max_peer_queue_len", Config { max_peer_queue_len: 8, ..default() }),
+            ("max_clock_skew", Config { max_clock_skew: Duration::from_millis(200), ..default() }),
+            ("max_wire_version", Config { max_wire_version: u16::MAX, ..default() }),
+        ] {
+            assert_eq!(invalid_setting(&config), setting);
+        }
+    }
+
+    #[test]
+    fn lease_must_outlast_a_heartbeat() {
+        let with_tick = |ms| Config {
+            read_mode: ReadMode::Lease,
             max_clock_drift_percent: 100,
-            election_timeout: Duration::from_millis(30),
-            heartbeat: Duration::from_millis(10),
-            tick: Duration::from_millis(10),
+            tick: Duration::from_millis(ms),
+            heartbeat: Duration::from_millis(ms),
+            election_timeout: Duration::from_millis(3 * ms),
             ..Config::default()
         };
-        assert_eq!(short.validate(), Ok(()), "14 ms are longer than 10 ms");
-        let short = Config { tick: Duration::from_millis(1), heartbeat: Duration::from_millis(1), ..short };
-        let short = Config { election_timeout: Duration::from_millis(3), ..short };
-        assert!(short.validate().expect_err("nothing is left").contains("lease"));
-        let queue = Config { max_peer_queue_len: 8, ..Config::default() };
-        assert!(queue.validate().expect_err("queue below window").contains("max_peer_queue_len"));
-        let skew = Config { max_clock_skew: Duration::from_millis(200), ..Config::default() };
-        assert!(skew.validate().expect_err("clocks are shown too seldom").contains("max_clock_skew"));
+        assert_eq!(with_tick(10).validate(), Ok(()), "the lease is 14 ms");
+        assert!(with_tick(1).validate().expect_err("the lease is 0.5 ms").to_string().contains("lease"));
     }
 
     /// docs/limits.md must list each limit with its default value.
     #[test]
-    fn the_page_of_limits_names_each_budget_with_its_default() {
+    fn limits_page_lists_the_defaults() {
         let config = Config::default();
         let replica = quorate_replica::config::ReplicaConfig::new(1, 1);
         let transport = quorate_transport::TransportConfig::default();

@@ -1,158 +1,243 @@
-//! Why a node does not start, and why a running node stopped. Both are for operators: what happened, where, and what
-//! to do.
+//! The errors that this crate defines. Errors of proposals and reads come from `quorate-replica`.
 
-use std::io;
+use std::error::Error;
 use std::path::PathBuf;
+use std::sync::Arc;
+use std::time::Duration;
+use std::{fmt, io};
 
-use quorate_raft::types::EntryId;
+use quorate_raft::types::{EntryId, Index, NodeId};
+use quorate_replica::error::ReadError;
+use quorate_replica::state_machine::DecodeError;
 use quorate_wal::error::LogError;
 
-/// Why a node does not start. Nothing was changed on the disk, unless the variant says so.
+/// A setting is out of range or contradicts another one.
+///
+/// Returned by [`Config::validate`](crate::Config::validate), which has an example.
+#[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
+#[error("{message}")]
+pub struct ConfigError {
+    setting: &'static str,
+    message: String,
+}
+
+impl ConfigError {
+    pub(crate) fn new(setting: &'static str, message: impl fmt::Display) -> ConfigError {
+        ConfigError { setting, message: message.to_string() }
+    }
+
+    /// Returns the name of the offending [`Config`](crate::Config) field or
+    /// [`NodeBuilder`](crate::NodeBuilder) method.
+    pub fn setting(&self) -> &'static str {
+        self.setting
+    }
+}
+
+/// A node failed to start.
 #[derive(Debug, thiserror::Error)]
+#[non_exhaustive]
 pub enum StartError {
-    /// The settings contradict each other.
-    #[error("the settings do not fit together: {0}")]
-    Config(String),
-    /// The node cannot listen on its address for peers.
+    /// The configuration is invalid.
+    #[error("invalid configuration: {0}")]
+    Config(#[from] ConfigError),
+    /// The peer address could not be bound.
     #[error("cannot listen for peers on {address}: {source}")]
     Listen {
-        /// The address on which the node tried to listen.
+        /// The address that the node tried to bind.
         address: String,
-        /// The error of the operating system.
+        /// The underlying error.
         source: io::Error,
     },
-    /// The data directory cannot be used: it is in use, not writable, belongs to another node or cluster, was written
-    /// by a newer binary, or is damaged.
-    #[error("cannot use the data directory {}: {source}{}", .directory.display(), advice(.source))]
+    /// The data directory is locked, read-only or damaged, belongs to another node or cluster, or was
+    /// written by a newer binary.
+    #[error("cannot use the data directory {}: {source}{}", .directory.display(), start_hint(.source))]
     Data {
         /// The path of the data directory.
         directory: PathBuf,
-        /// Why the directory cannot be used.
+        /// The underlying error.
         source: LogError,
     },
-    /// The operating system did not provide a resource, such as a thread or random bytes.
-    #[error("the system refused {what}: {source}")]
+    /// A call to the operating system failed.
+    #[error("cannot {operation}: {source}")]
     System {
-        /// The resource that the node could not get from the operating system.
-        what: &'static str,
-        /// The error of the operating system.
+        /// What the node tried to do, such as `"spawn a thread"`.
+        operation: &'static str,
+        /// The underlying error.
         source: io::Error,
     },
 }
 
-/// Why a node stopped.
-#[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
+impl StartError {
+    /// Returns a closure for `map_err` that builds [`StartError::System`].
+    pub(crate) fn system(operation: &'static str) -> impl FnOnce(io::Error) -> StartError {
+        move |source| StartError::System { operation, source }
+    }
+}
+
+/// The reason why a node stopped. Returned by [`Node::stopped`](crate::Node::stopped).
+///
+/// Every handle to the node gets the same error, so underlying errors are reference counted.
+#[derive(Clone, Debug, thiserror::Error)]
+#[non_exhaustive]
 pub enum NodeError {
-    /// The application stopped the node.
+    /// The application stopped the node while this call was waiting for it. The methods that stop a
+    /// node, and [`Node::stopped`](crate::Node::stopped), return `Ok(())` instead.
     #[error("the node was stopped")]
     Stopped,
-    /// The disk failed. Acknowledged writes are safe on the quorum. This node must stop, because after a failed write
-    /// the content of its disk is unknown. Repair or replace the disk, then start the node again.
-    #[error("the disk failed, so the node stopped: {0}")]
-    Disk(String),
-    /// A part of the node panicked: a defect in Quorate, or a panic in the state machine's `apply`. A panic in `apply` usually also stops the other
-    /// nodes, when they apply the same command.
-    #[error("the {part} panicked, so the node stopped: {message}")]
+    /// Reading or writing the data directory failed, so its contents can no longer be trusted.
+    /// Acknowledged writes are safe on the quorum. Repair or replace the disk, then restart the node.
+    #[error("the node stopped because the disk failed: {}{}", .0, storage_hint(.0))]
+    Storage(#[source] Arc<LogError>),
+    /// A thread panicked, either in your state machine or because of a bug in Quorate. A panic in
+    /// `apply` usually stops the other nodes too, when they reach the same command.
+    #[error("the node stopped because the {component} thread panicked: {message}")]
     Panicked {
-        /// The name of the thread or task that panicked.
-        part: &'static str,
-        /// The message of the panic.
+        /// The name of the thread, such as `"applier"`.
+        component: &'static str,
+        /// The panic message.
         message: String,
     },
-    /// A part of the node has tens of thousands of waiting jobs: the machine is too slow for its load.
+    /// A worker thread fell tens of thousands of jobs behind.
     #[error(
-        "the {part} has too many waiting jobs, so the node stopped: its disk or processor is too slow for the load"
+        "the node stopped because the {component} queue is full: the disk or CPU is too slow for the load"
     )]
-    Behind {
-        /// The name of the thread whose queue is full.
-        part: &'static str,
+    QueueFull {
+        /// The name of the thread that fell behind.
+        component: &'static str,
     },
-    /// The cluster uses a feature level or a snapshot format that this binary does not understand. The node stopped before
-    /// it applied or installed the newer data, so nothing is lost. Start the node with the same binary as the other nodes.
-    #[error("the binary of this node is too old, so the node stopped: {0}")]
-    TooNew(String),
-    /// `StateMachine::restore` returned an error for an intact snapshot from a peer. Start the binary that wrote the snapshot, or correct `restore`.
-    #[error("the state machine refused a snapshot, so the node stopped: {0}")]
-    Restore(String),
-    /// The state of this node differs from that of a quorum after the same entries, and must not be used. The data directory is marked,
-    /// so that the node does not start on it again. Either `apply` depends on something that is not replicated (a clock, random numbers, the order
-    /// of a hash map, a file), the binaries differ, or the hardware is faulty. Remove the cause, and start the node with an empty directory.
+    /// The cluster uses a feature level or snapshot format that this binary does not support. Nothing
+    /// is lost: restart the node with the same binary as its peers.
+    #[error("the node stopped because its binary is too old: {0}")]
+    BinaryTooOld(#[source] Arc<dyn Error + Send + Sync>),
+    /// [`StateMachine::restore`](crate::StateMachine::restore) failed on an intact snapshot from a
+    /// peer. Run the binary that wrote the snapshot, or fix `restore`.
+    #[error("the node stopped because the state machine rejected a snapshot: {0}")]
+    Restore(#[source] Arc<LogError>),
+    /// This node's state differs from that of a quorum after applying the same entries.
     ///
-    /// The nodes compare a hash of all replies after every 64 entries. A difference that no reply shows is not found.
+    /// Either `apply` is not deterministic (it uses a clock, randomness, I/O or the iteration order of
+    /// a hash map), the nodes run different binaries, or the hardware is faulty. The data directory
+    /// is marked so that the node cannot start from it again. Fix the cause, then start the node with
+    /// an empty directory.
+    ///
+    /// Nodes compare a hash of all replies every 64 entries, so a difference that affects no reply goes
+    /// undetected.
     #[error(
-        "the state of this node differs from that of nodes {peers:?}, a quorum, after entry {index}, so the node stopped. Either `apply` \
-         depends on something other than the log, the nodes run different binaries, or the hardware is faulty. Remove the cause, then start the \
-         node with an empty data directory: it gets its data from the others"
+        "the node stopped because its state differs from that of a quorum {peers:?} after entry {index}. Either `apply` is not \
+         deterministic, the nodes run different binaries, or the hardware is faulty. Fix the cause, then start the node with an \
+         empty data directory to fetch the state from its peers"
     )]
     Diverged {
-        /// The log index at which the states were found to differ. They may have diverged at an earlier entry.
-        index: u64,
-        /// The nodes whose state differs from the state of this node.
-        peers: Vec<u64>,
+        /// The index at which the difference was detected. It may have arisen earlier.
+        index: Index,
+        /// The nodes that disagree with this one.
+        peers: Vec<NodeId>,
     },
-    /// Another process was started on a copy of this node's data directory, and the other nodes accept that process.
+    /// Another process was started on a copy of this node's data directory, and the peers accepted it.
     #[error(
-        "another process runs as this node on a copy of its data directory, and node {by} accepts that process, so this one stopped. \
-         Keep one of the two directories and delete the other"
+        "the node stopped because another process is running on a copy of its data directory, and node {} has accepted that \
+         process. Keep one of the two directories and delete the other",
+        .by.get()
     )]
     Superseded {
-        /// The node that refused this process.
-        by: u64,
+        /// The peer that rejected this process.
+        by: NodeId,
     },
-    /// The node found its cluster after [`NodeBuilder::start`](crate::NodeBuilder::start) had returned, and then could not complete its start.
-    #[error("the node could not complete its start: {0}")]
-    Bootstrap(String),
-    /// A part of the node ended without a reason. Reported only if no other cause is known.
-    #[error("the {part} of the node ended")]
-    Ended {
-        /// The name of the thread or task that ended.
-        part: &'static str,
+    /// The node found its cluster after [`NodeBuilder::start`](crate::NodeBuilder::start) had returned,
+    /// and then failed to create its log or its threads.
+    #[error("the node could not finish starting: {0}")]
+    Bootstrap(#[source] Arc<StartError>),
+    /// A thread exited without an error. Reported only when no other cause is known.
+    #[error("the node stopped because the {component} thread exited unexpectedly")]
+    Exited {
+        /// The name of the thread.
+        component: &'static str,
     },
 }
 
-/// Converts a read or write error of the log or a snapshot into the error that stops the node.
-#[allow(clippy::needless_pass_by_value)] // `map_err` passes the error by value.
-pub(crate) fn failed(error: LogError) -> NodeError {
-    NodeError::Disk(error.to_string())
+impl NodeError {
+    pub(crate) fn storage(error: LogError) -> NodeError {
+        NodeError::Storage(Arc::new(error))
+    }
+
+    pub(crate) fn binary_too_old(error: impl Error + Send + Sync + 'static) -> NodeError {
+        NodeError::BinaryTooOld(Arc::new(error))
+    }
+
+    pub(crate) fn bootstrap(error: StartError) -> NodeError {
+        NodeError::Bootstrap(Arc::new(error))
+    }
 }
 
-/// Classifies an error that occurred while the state was restored from the snapshot that ends with the entry `last`.
-pub(crate) fn not_restored(last: EntryId, error: &io::Error) -> LogError {
-    let file = format!("the snapshot up to {last}");
-    if error.kind() == io::ErrorKind::Unsupported {
-        return LogError::StateUnreadable { file, reason: error.to_string() };
-    }
-    // An error of the operating system or of the log means that the file could not be read. Any other error means that the content was refused,
-    // usually by `StateMachine::restore`.
-    if error.raw_os_error().is_some() || error.get_ref().is_some_and(|cause| cause.is::<LogError>()) {
-        return LogError::Corrupt { file, offset: 0, reason: format!("the state cannot be read: {error}") };
-    }
-    let advice = "Start the binary that wrote the snapshot, or correct `StateMachine::restore`";
-    LogError::StateUnreadable { file, reason: format!("the state cannot be restored: {error}. {advice}") }
-}
-
-/// Why there is no status of a member.
+/// The status of a member is unavailable. See [`Node::cluster_status`](crate::Node::cluster_status).
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
+#[non_exhaustive]
 pub enum StatusError {
-    /// There is no connection to the member.
-    #[error("not connected: {0}")]
-    NotConnected(String),
-    /// The member did not answer in time.
-    #[error("no answer within {0:?}")]
-    TimedOut(std::time::Duration),
-    /// The answer does not decode: the member runs another version.
-    #[error("its answer does not decode: {0}")]
-    Malformed(String),
+    /// This node has no connection to the member.
+    #[error("not connected: {}", .last_error.as_deref().unwrap_or("connecting"))]
+    NotConnected {
+        /// Why the last connection attempt failed, as in
+        /// [`PeerStatus::last_error`](crate::PeerStatus::last_error).
+        last_error: Option<String>,
+    },
+    /// The member did not respond within the timeout.
+    #[error("no response within {0:?}")]
+    TimedOut(Duration),
+    /// The response could not be decoded.
+    #[error("invalid response: {0}")]
+    Decode(#[source] DecodeError),
     /// This node has stopped.
     #[error("this node has stopped")]
     Stopped,
 }
 
-/// Advice for a damaged data directory.
-fn advice(source: &LogError) -> &'static str {
-    if matches!(source, LogError::Corrupt { .. }) {
-        ". The extent of the loss is unknown, so the node does not start, and nothing was changed. Run `quorate log inspect`, \
-         check the disk, then start this node with an empty data directory: it gets its data from the other members"
+/// [`Node::backup`](crate::Node::backup) failed. A later attempt may succeed.
+#[derive(Debug, thiserror::Error)]
+#[non_exhaustive]
+pub enum BackupError {
+    /// Another backup is being read from this node.
+    #[error("another backup is in progress on this node: retry later or use another node")]
+    InProgress,
+    /// The linearizable read that determines which writes to include failed.
+    #[error(transparent)]
+    Read(#[from] ReadError),
+    /// The node could not write a snapshot. Its log has the reason.
+    #[error(
+        "this node could not write a snapshot: check its log and its free disk space, or use another node"
+    )]
+    SnapshotFailed,
+    /// The latest snapshot is unreadable. The node is replacing it.
+    #[error("cannot read the latest snapshot of this node ({0}): a new one is being taken, so retry")]
+    Unreadable(#[source] io::Error),
+}
+
+/// Tells whether restoring the snapshot that ends at `last` failed because of the file or because of
+/// the state machine.
+pub(crate) fn classify_restore_error(last: EntryId, error: &io::Error) -> LogError {
+    let file = format!("the snapshot up to {last}");
+    if error.kind() == io::ErrorKind::Unsupported {
+        return LogError::StateUnreadable { file, reason: error.to_string() };
+    }
+    if error.raw_os_error().is_some() || error.get_ref().is_some_and(|cause| cause.is::<LogError>()) {
+        return LogError::Corrupt { file, offset: 0, reason: format!("cannot read the state: {error}") };
+    }
+    let hint = "Run the binary that wrote the snapshot, or fix `StateMachine::restore`";
+    LogError::StateUnreadable { file, reason: format!("cannot restore the state: {error}. {hint}") }
+}
+
+fn start_hint(error: &LogError) -> &'static str {
+    if matches!(error, LogError::Corrupt { .. }) {
+        ". The extent of the damage is unknown, so nothing was changed. Run `quorate log inspect` and check the disk, then \
+         start this node with an empty data directory to fetch the data from its peers"
+    } else {
+        ""
+    }
+}
+
+/// A restart scans the whole log, so it also finds any further damage.
+fn storage_hint(error: &LogError) -> &'static str {
+    if matches!(error, LogError::Corrupt { .. }) {
+        "; restart the node to fetch the lost data from its peers"
     } else {
         ""
     }
@@ -160,19 +245,19 @@ fn advice(source: &LogError) -> &'static str {
 
 #[cfg(test)]
 mod tests {
-    use super::{EntryId, LogError, io, not_restored};
+    use super::{EntryId, LogError, classify_restore_error, io};
 
     #[test]
-    fn only_a_failed_read_of_a_snapshot_counts_as_damage() {
-        let damage =
+    fn only_read_errors_count_as_snapshot_corruption() {
+        let corrupt =
             LogError::Corrupt { file: "f".to_owned(), offset: 0, reason: "a wrong checksum".to_owned() };
-        for (error, is_damage) in [
-            (io::Error::new(io::ErrorKind::InvalidData, damage), true),
+        for (error, is_corrupt) in [
+            (io::Error::new(io::ErrorKind::InvalidData, corrupt), true),
             (io::Error::from_raw_os_error(5), true),
             (io::Error::new(io::ErrorKind::InvalidData, "missing field"), false),
         ] {
-            let classified = not_restored(EntryId::new(1, 1), &error);
-            assert_eq!(matches!(classified, LogError::Corrupt { .. }), is_damage, "{error}");
+            let classified = classify_restore_error(EntryId::new(1, 1), &error);
+            assert_eq!(matches!(classified, LogError::Corrupt { .. }), is_corrupt, "{error}");
         }
     }
 }

@@ -1,11 +1,13 @@
-//! JSON as the encoding of an application's commands and replies.
+//! A JSON codec for commands and replies.
 
 use bytes::Bytes;
 use quorate_replica::state_machine::{Codec, DecodeError};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
-/// Encodes a command or a reply as JSON, so that its type needs nothing but a derive of `serde`:
+/// A [`Codec`] that encodes any serde type as JSON.
+///
+/// # Examples
 ///
 /// ```
 /// use quorate::{Codec, Json};
@@ -24,17 +26,21 @@ use serde::de::DeserializeOwned;
 /// assert_eq!(Json::decode(&bytes.into()), Ok(Json(Command::Add { number: 5 })));
 /// ```
 ///
-/// The log keeps commands for a long time, and during an upgrade two releases read them. So give each new field a `#[serde(default)]`, and keep
-/// the names of the old ones. A node of the older release refuses a new variant, and its state then differs. So propose a new variant only
-/// after the feature level has risen (`docs/library.md`, "Upgrades").
+/// # Compatibility
 ///
-/// A value that JSON cannot hold panics when it is encoded: a map whose keys are neither strings nor numbers, for example.
+/// Commands stay in the log across upgrades, and two releases read them during one. Give each new field a `#[serde(default)]`, and do not rename
+/// fields. An older node rejects a new variant and diverges, so only propose one after the feature level has risen (see "Upgrades" in
+/// `docs/library.md`).
+///
+/// # Panics
+///
+/// Encoding panics if the value has no JSON representation, such as a map whose keys are neither strings nor numbers.
 #[derive(Copy, Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Debug, Default)]
 pub struct Json<T>(pub T);
 
 impl<T: Serialize + DeserializeOwned + Send + 'static> Codec for Json<T> {
     fn encode(&self, out: &mut Vec<u8>) {
-        serde_json::to_writer(out, &self.0).expect("the type of a command or a reply has a form in JSON");
+        serde_json::to_writer(out, &self.0).expect("commands and replies must be representable in JSON");
     }
 
     fn decode(bytes: &Bytes) -> Result<Json<T>, DecodeError> {
@@ -59,7 +65,7 @@ mod tests {
 
     /// Every node must decode exactly the value that the caller encoded.
     #[test]
-    fn a_value_is_read_back_exactly_and_anything_else_is_an_error() {
+    fn values_round_trip_and_trailing_bytes_are_rejected() {
         let items = BTreeMap::from([(u64::MAX, None), (7, Some("żółw".to_owned()))]);
         let order = Json(Order { id: u128::MAX, price: 0.1 + 0.2, items });
         let mut bytes = Vec::new();

@@ -1,40 +1,66 @@
-//! Quorate: replicated state machines for Rust.
+//! Replicated state machines for Rust, built on Raft.
 //!
-//! Implement [`StateMachine`] (three methods, nothing about consensus), start a [`Node`] on each machine, and propose
-//! commands: each command is durable on a quorum and applied exactly once, in the same order, on every node.
+//! Implement [`StateMachine`], start a [`Node`] on each host, and propose commands. A command is
+//! applied once it is durable on a quorum: exactly once, and in the same order on every node.
 //!
-//! ```no_run
-//! # use quorate::*;
-//! # struct Counter(u64);
-//! # impl StateMachine for Counter {
-//! #     type Command = u64;
-//! #     type Reply = u64;
-//! #     fn apply(&mut self, _: &Context, add: u64) -> u64 { self.0 += add; self.0 }
-//! #     fn snapshot(&self, _level: u16) -> Snapshot { let n = self.0; Box::new(move |out| out.write_all(&n.to_le_bytes())) }
-//! #     fn restore(&mut self, source: &mut dyn std::io::Read) -> std::io::Result<()> {
-//! #         let mut bytes = [0; 8];
-//! #         source.read_exact(&mut bytes)?;
-//! #         self.0 = u64::from_le_bytes(bytes);
-//! #         Ok(())
-//! #     }
-//! # }
-//! # async fn example() -> Result<(), Box<dyn std::error::Error>> {
-//! let peers = [(1, "10.0.0.1:7481"), (2, "10.0.0.2:7481"), (3, "10.0.0.3:7481")];
-//! let node = Node::builder("./data").id(1).cluster("counters").peers(peers).start(Counter(0)).await?;
-//! let total = node.propose(5).await?; // durable on a quorum, applied exactly once
-//! let seen = node.read(|counter| counter.0).await?; // linearizable, on any node
+//! # Example
+//!
+//! ```
+//! use std::io;
+//!
+//! use quorate::{Context, Node, Snapshot, StateMachine};
+//!
+//! struct Counter(u64);
+//!
+//! impl StateMachine for Counter {
+//!     type Command = u64;
+//!     type Reply = u64;
+//!
+//!     fn apply(&mut self, _: &Context, amount: u64) -> u64 {
+//!         self.0 = self.0.wrapping_add(amount);
+//!         self.0
+//!     }
+//!
+//!     fn snapshot(&self, _level: u16) -> Snapshot {
+//!         let value = self.0;
+//!         Box::new(move |out| write!(out, "{value}"))
+//!     }
+//!
+//!     fn restore(&mut self, source: &mut dyn io::Read) -> io::Result<()> {
+//!         self.0 = io::read_to_string(source)?.parse().map_err(io::Error::other)?;
+//!         Ok(())
+//!     }
+//! }
+//!
+//! # #[tokio::main]
+//! # async fn main() -> Result<(), Box<dyn std::error::Error>> {
+//! # let data_dir = tempfile::tempdir()?;
+//! // Without a list of peers, the node forms a cluster of one.
+//! let node = Node::builder(data_dir.path()).start(Counter(0)).await?;
+//! assert_eq!(node.propose(5).await?, 5);
+//! assert_eq!(node.read(|counter| counter.0).await?, 5);
+//! node.stop().await?;
 //! # Ok(())
 //! # }
 //! ```
 //!
-//! `examples/counter` is the complete program for three nodes. `docs/library.md` explains timers, side effects, logs and upgrades.
+//! # Where to go next
 //!
-//! This crate owns the threads, the sockets and the clock. It connects three state machines that have none of these:
-//! the replica, the log and the applier. *It knows nothing of* the rules of the protocol, the bytes on disk, and
-//! HTTP.
+//! - [`NodeBuilder`] forms or joins a cluster of several nodes, and [`Config`] tunes it.
+//! - [`Node`] proposes, reads, changes the membership and takes backups.
+//! - [`Proposal`] makes retries safe across client and node restarts.
+//! - [`recovery`] rebuilds a cluster from a backup or after the loss of a quorum.
+//! - `testing::TestCluster` runs a cluster inside a test, with partitions and restarts.
+//! - `docs/library.md` in the repository covers timers, side effects and rolling upgrades.
 //!
-//! Reading order of the source: [`Node`] (`node.rs`), `mail.rs`, `runtime.rs`, `workers.rs`, `start.rs`.
+//! # Feature flags
+//!
+//! - `json` (default): `Json`, a [`Codec`] for any type that implements serde's traits.
+//! - `test-util`: the `testing` module.
 
+#![warn(missing_debug_implementations)]
+
+mod builder;
 mod config;
 mod error;
 #[cfg(feature = "json")]
@@ -45,14 +71,12 @@ pub mod recovery;
 mod runtime;
 mod status;
 mod telemetry;
+#[cfg(feature = "test-util")]
+pub mod testing;
 
 pub use bytes::Bytes;
-pub use config::{Config, Reads};
-pub use error::{NodeError, StartError, StatusError};
-#[cfg(feature = "json")]
-pub use json::Json;
-pub use node::backup::{Backup, BackupError};
-pub use node::{Node, NodeBuilder, Pending, Proposal, Proposed, Stale};
+pub use prometheus_client::registry::Registry as MetricsRegistry;
+pub use quorate_raft::entry::Membership;
 pub use quorate_raft::level::Level;
 pub use quorate_raft::membership::AdminRefusal;
 pub use quorate_raft::snapshot::LevelTooNew;
@@ -64,9 +88,17 @@ pub use quorate_replica::request::{PrincipalId, RequestId};
 pub use quorate_replica::state_machine::{BoxError, Codec, Context, DecodeError, Snapshot, StateMachine};
 pub use quorate_replica::status::Histogram;
 pub use quorate_replica::trace::{Step, StepKind};
+pub use quorate_tls::{Tls, TlsError};
 pub use quorate_transport::bind_listener;
 pub use quorate_wal::error::LogError;
-pub use runtime::start::{founded_alone, identity_in};
-pub use status::{MemberStatus, NodeStatus, PeerStatus};
-pub use telemetry::metrics::{Metrics, SharedHistogram};
-pub use telemetry::traces::ProposalTrace;
+
+pub use crate::builder::NodeBuilder;
+pub use crate::config::{Config, ReadMode};
+pub use crate::error::{BackupError, ConfigError, NodeError, StartError, StatusError};
+#[cfg(feature = "json")]
+pub use crate::json::Json;
+pub use crate::net::identity::NodeIdentity;
+pub use crate::node::{Backup, NewMember, Node, Pending, Proposal, Proposed, Stale};
+pub use crate::status::{Latency, MemberStatus, NodeStatus, PeerStatus, StateChecksum};
+pub use crate::telemetry::metrics::Metrics;
+pub use crate::telemetry::traces::{ProposalTrace, TraceReceiver};

@@ -99,7 +99,7 @@ async fn admit(
     };
     let mut response = answering.await.into_response();
     if changes {
-        let leads = app.node.inspect(|status| status.leader == status.node);
+        let leads = app.node.inspect(|status| status.is_leader());
         let leads = HeaderValue::from_static(if leads { "true" } else { "false" });
         response.headers_mut().insert(const { HeaderName::from_static(QUORATE_IS_LEADER) }, leads);
     }

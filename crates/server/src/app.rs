@@ -56,9 +56,9 @@ pub(crate) struct Submitted {
 }
 
 impl Submitted {
-    /// See [`Pending::answer`].
+    /// See [`Pending`].
     pub(crate) async fn answer(&mut self) -> Result<Proposed<Reply>, ProposeError> {
-        self.pending.answer().await
+        (&mut self.pending).await
     }
 }
 
@@ -156,9 +156,10 @@ impl App {
         let permit = permit.transpose()?;
         let (trace, baggage) = trace.map_or((None, None), |trace| (Some(trace.traceparent), trace.baggage));
         let records = explain || trace.is_some();
-        let proposal =
-            Proposal { command, request_id, age, principal, actor, trace, baggage, explain: records };
-        Ok(Submitted { pending: self.node.begin(proposal, timeout)?, _permit: permit })
+        let mut proposal = Proposal::new(command).with_age(age).with_principal(principal);
+        (proposal.request_id, proposal.actor, proposal.timeout) = (request_id, actor, timeout);
+        (proposal.trace, proposal.baggage, proposal.explain) = (trace, baggage, records);
+        Ok(Submitted { pending: self.node.submit(proposal)?, _permit: permit })
     }
 
     /// Proposes a command and waits for the answer, at most for `timeout`.
@@ -249,13 +250,13 @@ impl App {
             Ok(Some(match consistency {
                 Consistency::Linearizable => (self.node.read_with_time(read).await?, None),
                 Consistency::Stale => {
-                    let Stale { value, applied, timestamp_ms, contact } =
+                    let Stale { value, applied, timestamp_ms, last_contact: contact } =
                         self.node.read_stale(move |registry| read(registry, now_ms())).await?;
                     if applied == EntryId::ZERO {
                         // The node has applied no entry since its start (e.g. it has not heard from a leader), so it has no state to read.
                         return Ok(None);
                     }
-                    (value, Some(Stale { value: (), applied, timestamp_ms, contact }))
+                    (value, Some(Stale { value: (), applied, timestamp_ms, last_contact: contact }))
                 }
             }))
         });
@@ -311,7 +312,7 @@ impl<T> ReadResult<T> {
 
 /// For a stale read, adds response headers that say how old the node's state is.
 fn aged(mut response: Response, stale: Option<Stale<()>>) -> Response {
-    if let Some(Stale { value: (), applied, timestamp_ms, contact }) = stale {
+    if let Some(Stale { value: (), applied, timestamp_ms, last_contact: contact }) = stale {
         let mut tell = |name, value: String| {
             let value = HeaderValue::try_from(value).expect("digits and a colon are a header's value");
             response.headers_mut().insert(HeaderName::from_static(name), value);

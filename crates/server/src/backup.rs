@@ -29,7 +29,7 @@ pub(crate) async fn start(
     interrupt: Interrupt,
 ) -> Result<(u64, mpsc::Receiver<io::Result<Bytes>>), Failure> {
     let backup = interrupt.guard(app.node.backup()).await?.map_err(|error| failure(&error))?;
-    let (bytes, (sender, parts)) = (backup.bytes(), mpsc::channel(1));
+    let (bytes, (sender, parts)) = (backup.size(), mpsc::channel(1));
     tokio::spawn(boxed(async move {
         if let Err(reason) = interrupt.guard(send(backup, &sender)).await {
             // An HTTP body of a fixed length has no place for the reason.
@@ -55,9 +55,10 @@ async fn send(mut backup: Backup, sender: &mpsc::Sender<io::Result<Bytes>>) {
 fn failure(error: &BackupError) -> Failure {
     let (code, hint) = match error {
         BackupError::Read(error) => return Failure::read(error),
-        BackupError::UnderWay => (ProblemCode::Overloaded, "a node sends one backup at a time"),
-        BackupError::NotWritten => (ProblemCode::DiskFull, "a backup needs room for one more snapshot"),
+        BackupError::InProgress => (ProblemCode::Overloaded, "a node sends one backup at a time"),
+        BackupError::SnapshotFailed => (ProblemCode::DiskFull, "a backup needs room for one more snapshot"),
         BackupError::Unreadable(_) => (ProblemCode::NotReady, "check the disk: it may damage more files"),
+        _ => (ProblemCode::NotReady, "try again"),
     };
     Failure::new(code, error.to_string(), hint)
 }

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::time::{Duration, SystemTime};
 
 use axum_core::response::Response;
-use quorate::{ClusterError, MemberStatus, NodeStatus, PeerStatus, ProposeError};
+use quorate::{ClusterError, MemberStatus, NodeId, NodeStatus, PeerStatus, ProposeError};
 use quorate_api::cluster::{
     ClusterStatus, Member, MemberFailed, NodeConfig, OpenSession, SessionOpened, StateChecksum,
 };
@@ -36,27 +36,30 @@ pub(crate) async fn status(app: App, call: Call) -> Result<Response, Failure> {
     let statuses: Vec<&NodeStatus> =
         answers.iter().filter_map(|answer| answer.status.as_ref().ok()).collect();
     let commit = statuses.iter().map(|status| status.commit_index).max().unwrap_or(0);
-    let newest = statuses.iter().max_by_key(|status| (status.leader != 0, status.term, status.last_index));
+    let newest =
+        statuses.iter().max_by_key(|status| (status.leader.is_some(), status.term, status.last_index));
     let known =
         |number: fn(&NodeStatus) -> u64| newest.map(|status| number(status)).filter(|number| *number > 0);
-    let (leader, voters) = (known(|status| status.leader), known(|status| status.voters));
-    let leading = statuses.iter().find(|status| Some(status.node) == leader);
+    let (leader, voters) =
+        (known(|status| status.leader.map_or(0, NodeId::get)), known(|status| status.voters));
+    let leading = statuses.iter().find(|status| Some(status.node.get()) == leader);
     let skews: BTreeMap<u64, i64> = leading
         .into_iter()
         .flat_map(|status| &status.peers)
-        .filter_map(|peer| Some((peer.node, peer.clock_skew_ms?)))
+        .filter_map(|peer| Some((peer.node.get(), peer.clock_skew_ms?)))
         .collect();
     let own = app.node.status();
     let mut cluster = ClusterStatus {
         cluster: app.node.cluster_id().map(|id| id.to_string()),
-        node: Some(own.node),
+        node: Some(own.node.get()),
         leader,
         voters,
         members: Vec::new(),
         failed: Vec::new(),
         failing_webhooks: webhook_health::failing(webhooks.unwrap_or_default()),
     };
-    for MemberStatus { node: id, address, status } in answers {
+    for MemberStatus { node, address, status } in answers {
+        let id = node.get();
         let peer = Some(address).filter(|address| !address.is_empty());
         match status {
             Ok(status) => {
@@ -64,7 +67,7 @@ pub(crate) async fn status(app: App, call: Call) -> Result<Response, Failure> {
                 cluster.members.push(Member { peer, clock_skew_ms, ..member(&app, status, commit) });
             }
             Err(error) => {
-                let rejected = own.peers.iter().any(|link| link.node == id && link.rejected);
+                let rejected = own.peers.iter().any(|link| link.node == node && link.rejected);
                 let (reason, api) = (error.to_string(), configured_api(&app, id));
                 cluster.failed.push(MemberFailed { id, peer, reason, api, rejected });
             }
@@ -77,24 +80,32 @@ pub(crate) async fn status(app: App, call: Call) -> Result<Response, Failure> {
 
 /// Converts the status of a node into its entry in the cluster status. `commit`: the highest known commit index.
 pub(crate) fn member(app: &App, status: NodeStatus, commit: u64) -> Member {
-    let id = status.node;
+    let id = status.node.get();
     let configured = configured_api(app, id);
     let now_s = SystemTime::UNIX_EPOCH.elapsed().unwrap_or_default().as_secs();
-    let left_s = |expiry_s: u64| (expiry_s > 0).then(|| expiry_s.wrapping_sub(now_s).cast_signed());
+    let left_s = |expiry: SystemTime| {
+        expiry
+            .duration_since(SystemTime::UNIX_EPOCH)
+            .unwrap_or_default()
+            .as_secs()
+            .wrapping_sub(now_s)
+            .cast_signed()
+    };
+    let micros = |duration: Duration| u64::try_from(duration.as_micros()).unwrap_or(u64::MAX);
     Member {
         id,
         peer: None,
-        api: Some(status.api_address).filter(|address| !address.is_empty()).or(configured),
+        api: status.api_address.filter(|address| !address.is_empty()).or(configured),
         role: status.role.to_string(),
         voter: status.voter,
-        priority: Some(status.priority),
-        rests: status.rests,
+        priority: Some(status.priority.into()),
+        rests: status.avoids_leadership,
         removed: status.removed,
         disk_full: status.disk_full,
-        behind: status.behind,
+        behind: status.catching_up,
         bootstrapping: status.bootstrapping,
         damaged_entries: status.damaged_entries,
-        state_lost: status.state_lost,
+        state_lost: status.snapshot_lost,
         term: status.term,
         last: status.last_index,
         commit: status.commit_index,
@@ -104,19 +115,19 @@ pub(crate) fn member(app: &App, status: NodeStatus, commit: u64) -> Member {
         lag: commit.saturating_sub(status.applied_index),
         clock_skew_ms: None,
         divergences: status.divergences,
-        checksum: (status.checksum_index > 0).then(|| StateChecksum {
-            index: status.checksum_index,
-            value: format!("{:016x}", status.state_checksum),
+        checksum: status.state_checksum.map(|checksum| StateChecksum {
+            index: checksum.index,
+            value: format!("{:016x}", checksum.value),
         }),
         unreachable: status.peers.into_iter().filter_map(failed_link).collect(),
-        certificate_expires_in_s: left_s(status.certificate_expiry_s),
-        ca_expires_in_s: left_s(status.ca_expiry_s),
-        fsync_p50_us: Some(status.fsync_p50_us).filter(|us| *us > 0),
-        fsync_p99_us: Some(status.fsync_p99_us).filter(|us| *us > 0),
-        commit_p50_us: Some(status.commit_p50_us).filter(|us| *us > 0),
-        commit_p99_us: Some(status.commit_p99_us).filter(|us| *us > 0),
+        certificate_expires_in_s: status.certificate_expiry.map(left_s),
+        ca_expires_in_s: status.ca_expiry.map(left_s),
+        fsync_p50_us: status.fsync_latency.map(|latency| micros(latency.p50)),
+        fsync_p99_us: status.fsync_latency.map(|latency| micros(latency.p99)),
+        commit_p50_us: status.commit_latency.map(|latency| micros(latency.p50)),
+        commit_p99_us: status.commit_latency.map(|latency| micros(latency.p99)),
         version: status.version,
-        feature_level: Some(status.feature_level).filter(|level| *level > 0),
+        feature_level: status.feature_level.map(u64::from),
     }
 }
 
@@ -126,9 +137,9 @@ fn configured_api(app: &App, id: u64) -> Option<String> {
 
 /// `None` if the link is connected or still on its first attempt.
 fn failed_link(link: PeerStatus) -> Option<MemberFailed> {
-    let PeerStatus { node: id, address, connected, last_error: reason, rejected, .. } = link;
-    (!connected && !reason.is_empty()).then_some(MemberFailed {
-        id,
+    let PeerStatus { node, address, connected, last_error, rejected, .. } = link;
+    last_error.filter(|_| !connected).map(|reason| MemberFailed {
+        id: node.get(),
         peer: Some(address),
         reason,
         api: None,
@@ -139,7 +150,7 @@ fn failed_link(link: PeerStatus) -> Option<MemberFailed> {
 /// `GET /v1/config`: the settings of this node, without secrets.
 pub(crate) async fn config(app: App, call: Call) -> Result<Response, Failure> {
     call.allow(&[])?;
-    Ok(json(200, &NodeConfig { node: app.node.status().node, settings: app.settings.clone() }))
+    Ok(json(200, &NodeConfig { node: app.node.id().get(), settings: app.settings.clone() }))
 }
 
 /// `POST /v1/sessions`: opens a client session.

@@ -3,7 +3,7 @@
 
 use std::time::Duration;
 
-use quorate::Node;
+use quorate::{Node, NodeId};
 use quorate_api::cluster::ClusterStatus;
 use quorate_client::{Client, ClientConfig, Endpoint, RetryPolicy};
 use quorate_machine::Registry;
@@ -22,8 +22,8 @@ pub(crate) async fn run(node: Node<Registry>, seed: String, tls: Option<Tls>) {
                 last_error = None;
                 // Only members that answered the seed: its addresses of the others may be outdated too.
                 for member in status.members {
-                    if let Some(address) = member.peer {
-                        node.suggest_address(member.id, address).await;
+                    if let (Some(id), Some(address)) = (NodeId::checked(member.id), member.peer) {
+                        node.suggest_address(id, address).await;
                     }
                 }
             }

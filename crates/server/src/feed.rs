@@ -233,10 +233,11 @@ mod tests {
         let listener = TcpListener::bind("127.0.0.1:0").unwrap();
         let peer = listener.local_addr().unwrap().to_string();
         let limits = Limits { max_feed_bytes: 4_000, ..Limits::default() };
-        let node = Node::builder(directory.path()).id(1).cluster(config.cluster.token.clone());
-        let node = node.listen_on(listener).peers(vec![(1, peer)]).config(config.node_config());
+        let node = Node::builder(directory.path()).cluster_token(config.cluster.token.clone());
+        let node =
+            node.listener(listener).peers([(quorate::NodeId::new(1), peer)]).config(config.node_config());
         let node = node.start(Registry::with_limits(limits)).await.unwrap();
-        node.wait(|status| status.feature_level >= 4).await.unwrap();
+        node.wait(|status| status.feature_level >= Some(4)).await.unwrap();
         let app = App::new(node, &config);
         let place = app.place(None).await.unwrap_or_else(|_| panic!("it has a feed"));
         let mut reader = Reader::new(&app, EventFilter::default(), place);

@@ -619,7 +619,7 @@ mod tests {
         config.timeouts.election = Duration::from_millis(50);
         config.timeouts.heartbeat = Duration::from_millis(10);
         let server = Server::start(config).await.unwrap();
-        server.node().wait(|status| status.feature_level >= 4).await.unwrap();
+        server.node().wait(|status| status.feature_level >= Some(4)).await.unwrap();
         let origin: Uri = format!("http://{}", server.api_address()).parse().unwrap();
         let client = Client::builder(TokioExecutor::new()).http2_only(true).build_http();
         (server, Grpc::with_origin(client, origin))

@@ -133,8 +133,8 @@ fn check_leader(app: &App) -> HealthCheck {
         return check("leader", false, detail);
     }
     match app.node.status().leader {
-        0 => check("leader", false, "no leader is known"),
-        leader => check("leader", true, format!("node {leader} leads")),
+        None => check("leader", false, "no leader is known"),
+        Some(leader) => check("leader", true, format!("node {} leads", leader.get())),
     }
 }
 
@@ -160,7 +160,7 @@ fn check_disk(app: &App) -> HealthCheck {
     let waiting = status.last_index.saturating_sub(status.persisted_index);
     let detail = format!(
         "{waiting} entries wait for the disk, 99% of the fsyncs take up to {} µs",
-        status.fsync_p99_us
+        status.fsync_latency.map_or(0, |latency| latency.p99.as_micros())
     );
     check("disk", waiting <= MAX_UNPERSISTED_LEN, detail)
 }

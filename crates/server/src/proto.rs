@@ -66,7 +66,7 @@ impl Others {
         let (reporter, health) = tonic_health::server::health_reporter();
         tokio::spawn(stopping.run_until_cancelled_owned(async move {
             loop {
-                let serves = node.inspect(|status| status.leader != 0 && !status.removed);
+                let serves = node.inspect(|status| status.leader.is_some() && !status.removed);
                 let status = match serves {
                     true => tonic_health::ServingStatus::Serving,
                     false => tonic_health::ServingStatus::NotServing,
@@ -74,7 +74,7 @@ impl Others {
                 for service in ["", SERVICE.trim_matches('/')] {
                     reporter.set_service_status(service, status).await;
                 }
-                let changed = node.wait(|status| (status.leader != 0 && !status.removed) != serves);
+                let changed = node.wait(|status| (status.leader.is_some() && !status.removed) != serves);
                 if changed.await.is_err() {
                     return;
                 }

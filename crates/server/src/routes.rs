@@ -385,7 +385,7 @@ async fn index(app: App, call: Call) -> Result<Response, Failure> {
     let listed = |route: &Route| Listed { method: route.method, path: route.path, does: route.does };
     let routes = ROUTES.iter().map(listed).collect();
     let index =
-        Index { name: "quorate", version: env!("CARGO_PKG_VERSION"), node: app.node.status().node, routes };
+        Index { name: "quorate", version: env!("CARGO_PKG_VERSION"), node: app.node.id().get(), routes };
     Ok(json(200, &index))
 }
 
@@ -505,7 +505,7 @@ pub(crate) mod tests {
             config.timeouts.election = Duration::from_millis(50);
             config.timeouts.heartbeat = Duration::from_millis(10);
             let server = Server::start(config.clone()).await.unwrap();
-            server.node().wait(|status| status.feature_level == u64::from(level)).await.unwrap();
+            server.node().wait(|status| status.feature_level == Some(level)).await.unwrap();
             for (number, grant) in grants.iter().enumerate() {
                 let name = format!("p{number}");
                 let token = Some(Hash::of(&[name.as_bytes()]));
@@ -668,7 +668,7 @@ pub(crate) mod tests {
             servers.push(Server::start_on(config.clone(), listeners).await.unwrap());
         }
         let server = servers.pop().unwrap();
-        server.node().wait(|status| status.feature_level >= 4).await.unwrap();
+        server.node().wait(|status| status.feature_level >= Some(4)).await.unwrap();
         let token = Some(Hash::of(&[b"p0"]));
         let principal = Principal { token, grants: vec![Grant::operator()], key: None };
         let add = AccessChange::Add { name: "p0".to_owned(), principal };

@@ -15,7 +15,7 @@ use std::io;
 use std::net::{SocketAddr, TcpListener};
 use std::pin::Pin;
 
-use quorate::{Node, NodeError};
+use quorate::{Node, NodeError, NodeId};
 use quorate_machine::Registry;
 use quorate_tls::Tls;
 use tokio::task::JoinHandle;
@@ -170,13 +170,13 @@ impl RunningServer {
 
     /// Waits until the node has stopped or failed. Returns the reason.
     pub async fn failed(&self) -> NodeError {
-        self.node.stopped().await
+        self.node.stopped().await.err().unwrap_or(NodeError::Stopped)
     }
 
     /// Stops the server gracefully: hands the leadership over, finishes open requests and stops the node. Returns when the data directory is free.
     pub async fn shutdown(self) {
         self.stopping.cancel();
-        self.node.hand_over().await;
+        self.node.resign().await;
         self.finish().await;
     }
 
@@ -195,7 +195,8 @@ impl RunningServer {
                 "open requests did not end in time; the node stops anyway"
             );
         }
-        self.node.stop_at_once().await;
+        // The node logs its own failure.
+        let _ = self.node.shutdown_now().await;
         tracing::info!("server stopped");
     }
 }
@@ -227,14 +228,14 @@ async fn start_node(
     }
     let told = config.advertised_api(api_address).unwrap_or_default();
     let builder = Node::builder(&config.node.data_dir)
-        .id(config.node.id)
-        .cluster(config.cluster.token.clone())
-        .listen_on(listener)
-        .peers(members)
+        .id(NodeId::new(config.node.id))
+        .cluster_token(config.cluster.token.clone())
+        .listener(listener)
+        .peers(members.into_iter().map(|(id, address)| (NodeId::new(id), address)))
         .api_address(told)
         .config(config.node_config());
     let builder = match config.joined_cluster() {
-        Some(cluster) => builder.joins(cluster),
+        Some(cluster) => builder.join(cluster),
         None => builder,
     };
     let builder = match config.advertised_peer(peer_address) {
@@ -254,7 +255,8 @@ fn stop_with_the_node(node: &Node<Registry>, stopping: &CancellationToken) {
     tokio::spawn(boxed(async move {
         tokio::select! {
             () = stopping.cancelled() => {}
-            cause = node.stopped() => {
+            result = node.stopped() => {
+                let cause = result.err().unwrap_or(NodeError::Stopped);
                 tracing::error!(%cause, "the node has stopped, so the server stops");
                 stopping.cancel();
             }

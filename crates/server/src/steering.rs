@@ -5,7 +5,7 @@ use std::pin::pin;
 use std::time::Instant;
 
 use axum_core::response::Response;
-use quorate::{ClusterError, Level};
+use quorate::{AdminRefusal, ClusterError, Level, NewMember, NodeId};
 use quorate_api::cluster::{AddMember, LeaderIs, MemberAdded, MemberChanged, Transfer};
 use quorate_api::problem::ProblemCode;
 
@@ -22,7 +22,10 @@ pub(crate) async fn transfer(app: App, call: Call) -> Result<Response, Failure> 
     if wanted.to == Some(0) {
         return Err(Failure::invalid_argument("`to`: there is no node 0", "node ids are numbers from 1"));
     }
-    let leader = ask_leader(&app, &call, app.node.transfer_leadership(wanted.to)).await?;
+    let leader = match wanted.to.map(node_id).transpose()? {
+        Some(to) => ask_leader(&app, &call, app.node.transfer_leadership_to(to)).await?.get(),
+        None => ask_leader(&app, &call, app.node.transfer_leadership()).await?.get(),
+    };
     Ok(json(200, &LeaderIs { leader }))
 }
 
@@ -40,32 +43,27 @@ pub(crate) async fn add(app: App, call: Call) -> Result<Response, Failure> {
             "send the address at which the members reach the new node",
         )
     })?;
-    let adding = async {
-        match max_feature_level {
-            Some(machine) => {
-                let number = |level| u16::try_from(level).unwrap_or(u16::MAX);
-                let understood =
-                    Level { engine: number(max_engine_level.unwrap_or(1)), machine: number(machine) };
-                app.node.join_member(peer, id, voter, replaces, understood).await
-            }
-            None => app.node.add_member(peer, id, voter, replaces).await,
-        }
-    };
-    let id = ask_leader(&app, &call, adding).await?;
+    let mut member = if voter { NewMember::voter(peer) } else { NewMember::learner(peer) };
+    member.id = id.map(node_id).transpose()?;
+    member.replaces = replaces.map(node_id).transpose()?;
+    let number = |level| u16::try_from(level).unwrap_or(u16::MAX);
+    member.max_level = max_feature_level
+        .map(|machine| Level { engine: number(max_engine_level.unwrap_or(1)), machine: number(machine) });
+    let id = ask_leader(&app, &call, app.node.add_member(member)).await?.get();
     Ok(json(200, &MemberAdded { id, cluster: app.cluster_id()? }))
 }
 
 /// `POST /v1/cluster/members/{node}/promote`: makes a learner a voter when it has caught up.
 pub(crate) async fn promote(app: App, call: Call) -> Result<Response, Failure> {
     let id = member(&call)?;
-    ask_leader(&app, &call, app.node.promote_member(id)).await?;
+    ask_leader(&app, &call, app.node.promote_member(node_id(id)?)).await?;
     Ok(json(200, &MemberChanged { id }))
 }
 
 /// `DELETE /v1/cluster/members/{node}`: removes a node forever.
 pub(crate) async fn remove(app: App, call: Call) -> Result<Response, Failure> {
     let id = member(&call)?;
-    ask_leader(&app, &call, app.node.remove_member(id)).await?;
+    ask_leader(&app, &call, app.node.remove_member(node_id(id)?)).await?;
     Ok(json(200, &MemberChanged { id }))
 }
 
@@ -79,7 +77,7 @@ async fn ask_leader<T>(
     let (begun, timeout) = (Instant::now(), call.timeout()?);
     let interrupt = Interrupt::register(app, call)?;
     if timeout.is_some() {
-        let known = app.node.wait(|status| status.leader != 0 || status.removed);
+        let known = app.node.wait(|status| status.leader.is_some() || status.removed);
         if interrupt.guard(within(timeout, known)).await?.is_none() {
             return Err(Failure::cluster(&ClusterError::NoLeader { leader: None }));
         }
@@ -110,4 +108,8 @@ fn member(call: &Call) -> Result<u64, Failure> {
             "node ids are numbers from 1: `GET /v1/cluster` lists them",
         )
     })
+}
+
+fn node_id(id: u64) -> Result<NodeId, Failure> {
+    NodeId::checked(id).ok_or_else(|| Failure::cluster(&ClusterError::Refused(AdminRefusal::InvalidId)))
 }

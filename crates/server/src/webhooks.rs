@@ -155,7 +155,7 @@ pub(crate) async fn run(app: App) {
     loop {
         let webhooks =
             app.node.read_stale(Registry::webhooks).await.map(|found| found.value).unwrap_or_default();
-        let leads = app.node.inspect(|status| status.leader == status.node);
+        let leads = app.node.inspect(|status| status.is_leader());
         let word = app.feed_word().await;
         let is_active = |webhook: &Webhook| leads && !webhook.is_paused && webhook.cluster == word;
         running.retain(|name, (generation, ends)| {

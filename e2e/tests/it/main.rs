@@ -2,7 +2,7 @@
 
 #![allow(clippy::unwrap_used)]
 
-#[path = "../../../crates/quorate/tests/it/attacker.rs"]
+#[path = "../../../crates/quorate/tests/it/support/attacker.rs"]
 mod attacker;
 mod clients;
 mod console;

@@ -1,60 +1,85 @@
-//! A lock service with leases: `cargo run -p locks`. A lock that its owner does not renew becomes free when its lease ends.
+//! A lock service with leases, built on durable timers: `cargo run -p locks`.
+//!
+//! A lock that its owner does not renew is released when its lease ends, even if the leader fails in the meantime.
+
 use std::collections::{BTreeMap, BTreeSet};
-use std::{error::Error, io, net::TcpListener};
+use std::time::Duration;
+use std::{error::Error, io};
 
-use quorate::{Context, Node, Snapshot, StateMachine};
+use quorate::testing::TestCluster;
+use quorate::{Context, Json, Snapshot, StateMachine};
+use serde::{Deserialize, Serialize};
 
-/// The locks that are held, and the ends of their leases.
-#[derive(Clone, Default, serde::Serialize, serde::Deserialize)]
+#[derive(Clone, Default, Serialize, Deserialize)]
 struct Locks {
-    /// Lock, owner, and end of the lease in milliseconds since 1970.
-    held: BTreeMap<String, (String, u64)>,
-    /// The end time and lock name of each lease in `held`, sorted by end time.
-    ends: BTreeSet<(u64, String)>,
+    leases: BTreeMap<String, Lease>,
+    /// The expiry time and lock name of each lease, earliest first.
+    expiries: BTreeSet<(u64, String)>,
+}
+
+#[derive(Clone, Serialize, Deserialize)]
+struct Lease {
+    owner: String,
+    /// Milliseconds since the Unix epoch, by the clock of the log.
+    expires_ms: u64,
+}
+
+#[derive(Serialize, Deserialize)]
+enum Command {
+    /// Takes a free lock, or renews the owner's lease.
+    Acquire {
+        lock: String,
+        owner: String,
+        lease_ms: u64,
+    },
+    Release {
+        lock: String,
+        owner: String,
+    },
+}
+
+#[derive(PartialEq, Debug, Serialize, Deserialize)]
+enum Reply {
+    Done,
+    HeldBy(String),
 }
 
 impl Locks {
-    fn free(&mut self, lock: &str) {
-        if let Some((_, end_ms)) = self.held.remove(lock) {
-            self.ends.remove(&(end_ms, lock.to_owned()));
+    fn release(&mut self, lock: &str) {
+        if let Some(lease) = self.leases.remove(lock) {
+            self.expiries.remove(&(lease.expires_ms, lock.to_owned()));
         }
-    }
-
-    fn lend(&mut self, lock: &str, owner: &str, end_ms: u64) {
-        self.free(lock);
-        self.held.insert(lock.to_owned(), (owner.to_owned(), end_ms));
-        self.ends.insert((end_ms, lock.to_owned()));
     }
 }
 
 impl StateMachine for Locks {
-    /// A command is a line of text. `lock NAME OWNER MILLISECONDS` takes a lock or renews its lease. `unlock NAME OWNER` releases the lock.
-    type Command = String;
-    type Reply = String;
+    type Command = Json<Command>;
+    type Reply = Json<Reply>;
 
-    fn apply(&mut self, context: &Context, command: String) -> String {
-        let words: Vec<&str> = command.split(' ').collect();
-        let (lock, owner) = (words.get(1).copied().unwrap_or(""), words.get(2).copied().unwrap_or(""));
-        match (self.held.get(lock), words[0], words.get(3).and_then(|word| word.parse::<u64>().ok())) {
-            (Some((holder, _)), _, _) if holder != owner => return format!("{lock} is held by {holder}"),
-            (_, "lock", Some(lease_ms)) => {
-                self.lend(lock, owner, context.timestamp_ms.saturating_add(lease_ms))
-            }
-            (Some(_), "unlock", None) => self.free(lock),
-            _ => return format!("cannot do: {command}"),
+    fn apply(&mut self, context: &Context, Json(command): Json<Command>) -> Json<Reply> {
+        let (Command::Acquire { lock, owner, .. } | Command::Release { lock, owner }) = &command;
+        if let Some(lease) = self.leases.get(lock).filter(|lease| lease.owner != *owner) {
+            return Json(Reply::HeldBy(lease.owner.clone()));
         }
-        "done".into()
+        self.release(lock);
+        if let Command::Acquire { lock, owner, lease_ms } = command {
+            // The entry's timestamp is the same on every node. The system clock is not.
+            let expires_ms = context.timestamp_ms.saturating_add(lease_ms);
+            self.expiries.insert((expires_ms, lock.clone()));
+            self.leases.insert(lock, Lease { owner, expires_ms });
+        }
+        Json(Reply::Done)
     }
 
     fn wake_at_ms(&self) -> Option<u64> {
-        self.ends.first().map(|(end_ms, _)| *end_ms)
+        self.expiries.first().map(|(expires_ms, _)| *expires_ms)
     }
 
     fn wake(&mut self, context: &Context) {
-        while let Some((_, lock)) =
-            self.ends.first().filter(|(end_ms, _)| *end_ms <= context.timestamp_ms).cloned()
+        while let Some((expires_ms, lock)) = self.expiries.first().cloned()
+            && expires_ms <= context.timestamp_ms
         {
-            self.free(&lock);
+            self.release(&lock);
         }
     }
 
@@ -69,26 +94,25 @@ impl StateMachine for Locks {
     }
 }
 
+fn acquire(owner: &str, lease_ms: u64) -> Json<Command> {
+    Json(Command::Acquire { lock: "printer".to_owned(), owner: owner.to_owned(), lease_ms })
+}
+
 #[tokio::main]
 async fn main() -> Result<(), Box<dyn Error>> {
-    let directory = tempfile::tempdir()?; // Three nodes in one process, so that one command shows it all.
-    let listeners = [(); 3].map(|()| TcpListener::bind("127.0.0.1:0").expect("a free port"));
-    let peers = listeners.each_ref().map(|listener| listener.local_addr().expect("bound").to_string());
-    let mut nodes = Vec::new();
-    for (id, listener) in (1..).zip(listeners) {
-        let builder = Node::builder(directory.path().join(id.to_string())).id(id).cluster("locks");
-        let builder = builder.peers((1..).zip(peers.clone())).listen_on(listener);
-        nodes.push(builder.start(Locks::default()).await?);
+    let mut cluster = TestCluster::start(3, Locks::default).await?;
+    let attempts = [("alice", 600_000), ("bob", 1_000), ("alice", 1_000)];
+    for (node, (owner, lease_ms)) in cluster.nodes().iter().zip(attempts) {
+        let Json(reply) = node.propose(acquire(owner, lease_ms)).await?;
+        println!("{owner} asks for {lease_ms} ms: {reply:?}");
     }
-    for (node, command) in
-        [(0, "lock printer alice 60000"), (1, "lock printer bob 1000"), (2, "lock printer alice 1000")]
-    {
-        println!("{command}: {}", nodes[node].propose(command.into()).await?);
+
+    println!("alice stops renewing, and the leader fails");
+    cluster.stop_node(cluster.leader().await).await?;
+    let node = cluster.node(cluster.leader().await);
+    while node.propose(acquire("bob", 1_000)).await? != Json(Reply::Done) {
+        tokio::time::sleep(Duration::from_millis(50)).await;
     }
-    println!("alice is gone, and her lease ends by itself");
-    while nodes[1].propose("lock printer bob 1000".into()).await? != "done" {
-        tokio::time::sleep(std::time::Duration::from_millis(50)).await;
-    }
-    println!("lock printer bob 1000: done");
+    println!("bob has the lock");
     Ok(())
 }

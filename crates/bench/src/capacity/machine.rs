@@ -160,7 +160,7 @@ async fn timeouts(args: &MachineArgs, dir: &Path) -> Result<()> {
         }
         waiting = left;
     }
-    node.stop().await;
+    node.stop().await?;
     ensure!(waiting > 0 && !latencies[0].is_empty(), "the timeouts passed before the measurement began");
     for (latencies, when) in latencies.iter_mut().zip(["before", "while"]) {
         latencies.sort_unstable();

@@ -18,13 +18,14 @@ const SESSIONS: u64 = 4;
 pub(crate) fn measure(load: &Load, dir: &Path) -> Result<()> {
     let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(2).enable_all().build()?;
     runtime.block_on(async {
-        let config = Config { min_snapshot_log_bytes: 16 << 20, ..Config::default() };
+        let mut config = Config::default();
+        config.min_snapshot_log_bytes = 16 << 20;
         let node = Node::builder(dir).config(config).start(Tally::default()).await?;
         node.ready().await?;
         for session in 1..=SESSIONS {
             node.open_session(u128::from(session)).await?;
             fill(&node, load, session).await?;
-            let pauses = node.metrics().snapshot_pause.read();
+            let pauses = node.metrics().snapshot_pause;
             let longest = pauses.buckets.iter().rposition(|count| *count > 0);
             // The histogram of snapshot pauses has power-of-two buckets, so the longest pause is known only within a factor of two.
             println!(
@@ -35,7 +36,7 @@ pub(crate) fn measure(load: &Load, dir: &Path) -> Result<()> {
                 longest.map_or(0, |bucket| 1_u64 << bucket)
             );
         }
-        node.stop().await;
+        node.stop().await?;
         Ok(())
     })
 }
@@ -50,8 +51,8 @@ async fn fill(node: &Node<Tally>, load: &Load, session: u64) -> Result<()> {
                 let mut sequence = first + 1;
                 while sequence <= REQUESTS_PER_SESSION {
                     let session = u128::from(session);
-                    let request_id = Some(RequestId::Session { session, sequence, acknowledged: 0 });
-                    node.propose_with(Proposal { request_id, ..Proposal::new(vec![7; bytes]) }).await?;
+                    let request_id = RequestId::Session { session, sequence, acknowledged: 0 };
+                    node.propose_with(Proposal::new(vec![7; bytes]).with_request_id(request_id)).await?;
                     sequence += window;
                 }
                 Ok::<_, quorate::ProposeError>(())

@@ -4,11 +4,10 @@
 use std::io::{BufRead, Read};
 use std::path::PathBuf;
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, Result, bail};
-use quorate::{Config, Context, Node, Proposal, ProposeError, Reads, Snapshot, StateMachine};
+use quorate::{Config, Context, Node, NodeId, Proposal, ProposeError, ReadMode, Snapshot, StateMachine};
 use quorate_tls::Tls;
 use tokio::sync::broadcast::error::RecvError;
 
@@ -73,8 +72,8 @@ impl StateMachine for Tally {
 pub(crate) fn run(args: NodeArgs) -> Result<()> {
     let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(2).enable_all().build()?;
     runtime.block_on(async {
-        let members: Vec<(u64, String)> = (1..).zip(args.peers).collect();
-        let builder = Node::builder(args.dir).id(args.id).cluster("bench").peers(members);
+        let members = (1..).map(NodeId::new).zip(args.peers);
+        let builder = Node::builder(args.dir).id(NodeId::new(args.id)).cluster_token("bench").peers(members);
         let builder = match args.listen {
             Some(address) => builder.listen(address),
             None => builder,
@@ -83,20 +82,16 @@ pub(crate) fn run(args: NodeArgs) -> Result<()> {
             Some(directory) => builder.tls(Tls::open(&directory.join(format!("node-{}", args.id)))?),
             None => builder,
         };
-        let node = builder
-            .config(Config {
-                priority: args.priority,
-                reads: if args.reads == "lease" { Reads::Lease } else { Reads::Round },
-                ..Config::default()
-            })
-            .start(Tally::default())
-            .await?;
+        let mut config = Config::default();
+        config.priority = args.priority;
+        config.read_mode = if args.reads == "lease" { ReadMode::Lease } else { ReadMode::ReadIndex };
+        let node = builder.config(config).start(Tally::default()).await?;
         if args.production.is_some() {
             let mut traces = node.traces();
             tokio::spawn(async move { while !matches!(traces.recv().await, Err(RecvError::Closed)) {} });
         }
         node.ready().await?;
-        println!("{}", if node.status().leader == args.id { "leader" } else { "follower" });
+        println!("{}", if node.status().is_leader() { "leader" } else { "follower" });
         let traced = args.production.is_some();
         for line in std::io::stdin().lock().lines() {
             let line = line?;
@@ -118,18 +113,17 @@ pub(crate) fn run(args: NodeArgs) -> Result<()> {
                 }
                 ["settle"] => {
                     node.wait(|status| {
-                        status.peers.iter().all(|peer| peer.connected && peer.lag_entries == 0)
+                        status.peers.iter().all(|peer| peer.connected && peer.lag_entries.unwrap_or(0) == 0)
                     })
                     .await?;
                     println!("settled");
                 }
                 ["counters"] => {
                     let metrics = node.metrics();
-                    let written = metrics.log_written_bytes.load(Ordering::Relaxed);
-                    println!("{} {written}", metrics.fsync.read().count());
+                    println!("{} {}", metrics.fsync.count(), metrics.log_written_bytes);
                 }
                 ["stop"] => {
-                    node.stop().await;
+                    node.stop().await?;
                     println!("stopped");
                     return Ok(());
                 }

@@ -127,14 +127,14 @@ fn restore(output: &mut Output, path: &Path, data_dir: &Path, id: Option<u64>) -
     let checked = |id| {
         quorate::NodeId::checked(id).ok_or_else(|| CliError::usage(format!("--id {id}: invalid node id")))
     };
-    let restored =
-        quorate::recovery::restore(path, data_dir, id.map(checked).transpose()?, MAX_FEATURE_LEVEL);
-    let restored = restored.map_err(|error| match error {
-        RecoveryError::Backup(error) => unusable(&error),
-        error @ (RecoveryError::Refused(_)
-        | RecoveryError::Taken { .. }
-        | RecoveryError::Data { .. }
-        | RecoveryError::System { .. }) => CliError::new(Exit::Error, error.to_string()),
+    let mut options = quorate::recovery::RestoreOptions::default();
+    options.node = id.map(checked).transpose()?;
+    options.max_feature_level = MAX_FEATURE_LEVEL;
+    let restored = quorate::recovery::restore(path, data_dir, &options).map_err(|error| {
+        if let RecoveryError::Backup(error) = &error {
+            return unusable(error);
+        }
+        CliError::new(Exit::Error, error.to_string())
     })?;
     show_cluster(
         output,

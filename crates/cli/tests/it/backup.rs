@@ -100,7 +100,7 @@ fn backups_are_not_overwritten_and_corruption_is_detected() {
     assert!(!dir.path().join("a.backup.part").exists(), "the file has its name");
     assert_eq!((&made["members"], &made["definitions"]), (&serde_json::json!([1]), &serde_json::json!(1)));
     assert_eq!(quorate(&["backup", "verify", &file, "-o", "json"]).json(), made);
-    quorate(&["backup", "restore", &file, "--data-dir", &at("data")]).check(1, &["err:exists already"]);
+    quorate(&["backup", "restore", &file, "--data-dir", &at("data")]).check(1, &["err:already exists"]);
 
     let whole = std::fs::read(&file).expect("a file");
     let mut flipped = whole.clone();

@@ -77,14 +77,14 @@ fn refused(survivor: &str, new: &str, old: &str) {
     quorate(&["recover", survivor, "--give-up", old]).check(2, &["err:--into"]);
     quorate(&["recover", survivor, "--into", new, "--give-up", "yes"]).check(2, &["err:32 hex digits"]);
     quorate(&["recover", survivor, "--into", new, "--give-up", other])
-        .check(1, &["err:the cluster to give up is different"]);
-    quorate(&["recover", survivor, "--into", survivor, "--give-up", old]).check(1, &["err:exists already"]);
+        .check(1, &["err:not the cluster to give up"]);
+    quorate(&["recover", survivor, "--into", survivor, "--give-up", old]).check(1, &["err:already exists"]);
     quorate(&["recover", survivor, survivor]).check(1, &["err:in use"]);
     quorate(&["recover", survivor, "/does/not/exist"]).check(1, &["err:no such directory"]);
     let copy = format!("{survivor}-copy");
     let copied = Command::new("cp").args(["-r", survivor, &copy]).status().expect("cp runs");
     assert!(copied.success(), "the directory was not copied");
-    quorate(&["recover", survivor, &copy]).check(1, &["err:two of the directories are of node 1"]);
+    quorate(&["recover", survivor, &copy]).check(1, &["err:two of the directories belong to node 1"]);
     // Flip one bit in a log entry. `recover` must then report the data directory as damaged, and fail.
     let segment = format!("{copy}/wal/0000000000000001.seg");
     let mut bytes = std::fs::read(&segment).expect("the segment is there");

@@ -1,8 +1,10 @@
-//! The address book of a node. Addresses come from the settings, from the membership, and from peers, which may know members that are not in this
-//! node's log yet. A joining node starts without addresses; the first member that connects to it sends them all.
+//! The addresses of a node's peers.
 //!
-//! The log only has the address with which a member joined. A member that moves announces its new address on every connection that it opens. This
-//! needs no leader, which matters because there is none when a majority has moved. The first connection needs a hint from the application.
+//! They come from the configuration, from the membership, and from peers, which may know members that are not in this node's log yet. A joining
+//! node starts with none: the first member that connects sends them all.
+//!
+//! The log only has the address with which a member joined. A member that moves announces its new address on every connection that it opens. That
+//! needs no leader, which matters because there is none after a majority has moved. The first connection needs a hint from the application.
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
@@ -14,14 +16,12 @@ use quorate_raft::membership::{MAX_ADDRESS_BYTES, MAX_MEMBERS};
 use quorate_raft::types::NodeId;
 use tokio::sync::watch;
 
-/// The address book in which this node looks up its peers.
 #[derive(Debug, Default)]
-pub(crate) struct Directory {
-    /// The id of this node.
+pub(crate) struct AddressBook {
     node: Option<NodeId>,
-    /// The addresses of peers, as given in this node's settings.
-    settings: BTreeMap<NodeId, String>,
-    /// Addresses that peers sent for new members that this node does not know yet: their ids are unused according to its log.
+    /// Addresses from this node's configuration.
+    configured: BTreeMap<NodeId, String>,
+    /// Addresses that peers sent for members that are not in this node's log yet.
     introduced: BTreeMap<NodeId, String>,
     /// Addresses that members have announced for themselves since this node started.
     announced: BTreeMap<NodeId, String>,
@@ -33,23 +33,22 @@ pub(crate) struct Directory {
     file: watch::Sender<String>,
 }
 
-impl Directory {
-    /// Creates the address book of `node`, with the peer addresses from the settings.
-    pub(crate) fn new(node: NodeId, settings: BTreeMap<NodeId, String>) -> Directory {
-        Directory { node: Some(node), settings, ..Directory::default() }
+impl AddressBook {
+    pub(crate) fn new(node: NodeId, configured: BTreeMap<NodeId, String>) -> AddressBook {
+        AddressBook { node: Some(node), configured, ..AddressBook::default() }
     }
 
-    /// Sets the address that this node announces, unless the settings already have one.
-    pub(crate) fn advertising(mut self, address: Option<String>) -> Directory {
+    /// Sets the address that this node announces, unless one is configured.
+    pub(crate) fn advertising(mut self, address: Option<String>) -> AddressBook {
         if let Some((node, address)) = self.node.zip(address) {
-            self.settings.entry(node).or_insert(address);
+            self.configured.entry(node).or_insert(address);
         }
         self
     }
 
     /// Loads the addresses of moved members from `data_dir`, and spawns a task that saves changes.
     /// The file is only a cache: without it, the addresses are learned again.
-    pub(crate) fn cached_in(mut self, data_dir: &Path) -> Directory {
+    pub(crate) fn cached_in(mut self, data_dir: &Path) -> AddressBook {
         let path = data_dir.join(CACHE_FILE);
         let text = std::fs::read_to_string(&path).unwrap_or_default();
         let lines = text.lines().filter_map(|line| line.split_once(' '));
@@ -61,7 +60,7 @@ impl Directory {
         self
     }
 
-    /// Notes a possible address of a member that cannot be reached. What a member has announced itself takes precedence.
+    /// Records a possible address of an unreachable member. An address that the member has announced takes precedence.
     pub(crate) fn on_hint(&mut self, membership: &Membership, node: NodeId, address: String) {
         if !self.announced.contains_key(&node) && self.is_move(membership, node, &address) {
             self.hints.insert(node, address);
@@ -69,7 +68,7 @@ impl Directory {
         }
     }
 
-    /// Notes the address that `node` gives for itself.
+    /// Records the address that `node` announces for itself.
     pub(crate) fn on_announcement(&mut self, membership: &Membership, node: NodeId, address: &str) {
         if self.is_move(membership, node, address) {
             self.changed_at.get_or_insert_with(Instant::now);
@@ -79,11 +78,11 @@ impl Directory {
         self.announced.insert(node, address.to_owned());
     }
 
-    /// Whether `address` is a new, usable address of a member for which the settings have none.
+    /// Whether `address` is a new, usable address of a member that has no configured one.
     fn is_move(&self, membership: &Membership, node: NodeId, address: &str) -> bool {
         Some(node) != self.node
             && membership.members().contains(&node)
-            && !self.settings.contains_key(&node)
+            && !self.configured.contains_key(&node)
             && is_dialable(address)
             && self.address(membership, node) != Some(address)
     }
@@ -104,10 +103,10 @@ impl Directory {
     }
 
     /// Returns the nodes to connect to, with their addresses: the other members, and new members that this node knows only from its peers.
-    pub(crate) fn others(&self, membership: &Membership) -> BTreeMap<NodeId, String> {
+    pub(crate) fn peers(&self, membership: &Membership) -> BTreeMap<NodeId, String> {
         let newer = self.introduced.keys().copied().filter(|node| membership.is_unused(*node));
-        // A node with an empty log knows members only from its settings.
-        let configured = self.settings.keys().copied().filter(|_| membership.voters.is_empty());
+        // A node with an empty log knows members only from its configuration.
+        let configured = self.configured.keys().copied().filter(|_| membership.voters.is_empty());
         let all = membership
             .members()
             .into_iter()
@@ -118,20 +117,19 @@ impl Directory {
     }
 
     /// Returns the addresses of all members, to be sent to a peer that may not know them.
-    pub(crate) fn introduction(&self, membership: &Membership) -> Vec<(NodeId, String)> {
+    pub(crate) fn member_addresses(&self, membership: &Membership) -> Vec<(NodeId, String)> {
         let members = membership.members().into_iter();
         members.filter_map(|node| Some((node, self.address(membership, node)?.to_owned()))).collect()
     }
 
-    /// Stores addresses from a peer, but only of nodes that this node's log does not know. Returns whether there was
-    /// a new one.
-    pub(crate) fn on_introduction(
+    /// Stores addresses from a peer, but only of nodes that this node's log does not know. Returns whether any was new.
+    pub(crate) fn on_member_addresses(
         &mut self,
         membership: &Membership,
         members: Vec<(NodeId, String)>,
     ) -> bool {
         self.introduced.retain(|node, _| membership.is_unused(*node));
-        let mut news = false;
+        let mut changed = false;
         for (node, address) in members {
             let is_newer = membership.is_unused(node) && Some(node) != self.node;
             let fits = self.introduced.len() < MAX_MEMBERS
@@ -139,16 +137,17 @@ impl Directory {
                 && address.len() <= MAX_ADDRESS_BYTES;
             if is_newer && fits && !self.introduced.contains_key(&node) {
                 self.introduced.insert(node, address);
-                news = true;
+                changed = true;
             }
         }
-        assert!(self.introduced.len() <= MAX_MEMBERS, "no more are kept than a cluster has");
-        news
+        assert!(self.introduced.len() <= MAX_MEMBERS, "the number of introduced nodes is bounded");
+        changed
     }
 
-    /// The address of `node`. An address in the settings has priority, because an operator can correct it.
+    /// A configured address takes precedence, so that an operator can correct the others.
     fn address<'a>(&'a self, membership: &'a Membership, node: NodeId) -> Option<&'a str> {
-        let sources = [&self.settings, &self.announced, &self.hints, &membership.addresses, &self.introduced];
+        let sources =
+            [&self.configured, &self.announced, &self.hints, &membership.addresses, &self.introduced];
         sources.into_iter().find_map(|source| source.get(&node)).map(String::as_str)
     }
 }
@@ -162,7 +161,7 @@ fn is_dialable(address: &str) -> bool {
         && !address.parse().is_ok_and(|address: SocketAddr| address.ip().is_unspecified())
 }
 
-/// Writes each new value of `contents` to `path`, off the main loop.
+/// Writes each new value of `contents` to `path`, off the event loop.
 async fn save_changes(mut contents: watch::Receiver<String>, path: PathBuf) {
     while contents.changed().await.is_ok() {
         let (text, path) = (contents.borrow_and_update().clone(), path.clone());
@@ -188,57 +187,59 @@ mod tests {
     use quorate_raft::entry::Membership;
     use quorate_raft::types::NodeId;
 
-    use super::Directory;
+    use super::AddressBook;
 
     fn id(number: u64) -> NodeId {
         NodeId::new(number)
     }
 
     #[test]
-    fn a_node_that_joins_learns_from_whoever_dials_it_and_settings_come_first() {
+    fn joining_node_learns_addresses_from_peers() {
         let mut membership = Membership::from_voters([id(1), id(2)]);
-        let settings = [(id(1), "one:1".to_owned()), (id(2), "two:1".to_owned())];
-        let old = Directory::new(id(1), settings.into());
+        let configured = [(id(1), "one:1".to_owned()), (id(2), "two:1".to_owned())];
+        let old = AddressBook::new(id(1), configured.into());
         membership.learners.insert(id(3));
         membership.addresses =
             [(id(2), "elsewhere:1".to_owned()), (id(3), "three:1".to_owned())].into_iter().collect();
-        let others = old.others(&membership);
-        assert_eq!(others.into_values().collect::<Vec<_>>(), ["two:1", "three:1"]);
+        let peers = old.peers(&membership);
+        assert_eq!(peers.into_values().collect::<Vec<_>>(), ["two:1", "three:1"]);
 
-        let mut joiner = Directory::new(id(3), [].into());
+        let mut joiner = AddressBook::new(id(3), [].into());
         let nothing = Membership::default();
-        assert!(joiner.others(&nothing).is_empty());
-        assert!(joiner.on_introduction(&nothing, old.introduction(&membership)));
-        assert!(!joiner.on_introduction(&nothing, old.introduction(&membership)), "told twice, news once");
-        assert_eq!(joiner.others(&nothing).len(), 2);
-        assert_eq!(joiner.others(&membership).len(), 2, "also once the log knows them");
+        assert!(joiner.peers(&nothing).is_empty());
+        assert!(joiner.on_member_addresses(&nothing, old.member_addresses(&membership)));
+        assert!(
+            !joiner.on_member_addresses(&nothing, old.member_addresses(&membership)),
+            "nothing is new the second time"
+        );
+        assert_eq!(joiner.peers(&nothing).len(), 2);
+        assert_eq!(joiner.peers(&membership).len(), 2, "the log now has them");
         let many = (4..100).map(|number| (id(number), format!("n{number}:1"))).collect();
-        joiner.on_introduction(&membership, many);
-        assert!(joiner.others(&membership).len() <= 33, "bounded, whoever says what");
+        joiner.on_member_addresses(&membership, many);
+        assert!(joiner.peers(&membership).len() <= 33, "peers cannot grow the book without bound");
     }
 
     #[test]
-    fn settings_beat_announcements_which_beat_hints_which_beat_the_log() {
+    fn configuration_beats_announcements_which_beat_hints_which_beat_the_log() {
         let mut membership = Membership::from_voters([1, 2, 3].map(id));
         membership.addresses = [1, 2, 3].map(|node| (id(node), "log:1".to_owned())).into();
-        let mut directory = Directory::new(id(1), [(id(2), "settings:1".to_owned())].into());
-        let mut after = |change: &dyn Fn(&mut Directory, NodeId)| {
+        let mut book = AddressBook::new(id(1), [(id(2), "settings:1".to_owned())].into());
+        let mut after = |change: &dyn Fn(&mut AddressBook, NodeId)| {
             // Node 4 is not a member.
-            (2..=4).for_each(|node| change(&mut directory, id(node)));
-            let moved = directory.take_moves(&membership, std::time::Instant::now() + super::MOVE_DELAY);
-            let addresses = directory.others(&membership).into_values().collect::<Vec<_>>();
+            (2..=4).for_each(|node| change(&mut book, id(node)));
+            let moved = book.take_moves(&membership, std::time::Instant::now() + super::MOVE_DELAY);
+            let addresses = book.peers(&membership).into_values().collect::<Vec<_>>();
             (moved, addresses.join(" "))
         };
-        let hint =
-            |directory: &mut Directory, node| directory.on_hint(&membership, node, "hint:1".to_owned());
+        let hint = |book: &mut AddressBook, node| book.on_hint(&membership, node, "hint:1".to_owned());
         for unusable in ["0.0.0.0:1", "[::]:1", "host:0", "host", "a\n2 b:1"] {
-            let found = after(&|directory, node| directory.on_announcement(&membership, node, unusable));
+            let found = after(&|book, node| book.on_announcement(&membership, node, unusable));
             assert_eq!(found, (false, "settings:1 log:1".to_owned()), "{unusable}");
         }
         assert_eq!(after(&hint), (true, "settings:1 hint:1".to_owned()));
-        let found = after(&|directory, node| directory.on_announcement(&membership, node, "own:1"));
+        let found = after(&|book, node| book.on_announcement(&membership, node, "own:1"));
         assert_eq!(found, (true, "settings:1 own:1".to_owned()));
         assert_eq!(after(&hint), (false, "settings:1 own:1".to_owned()));
-        assert_eq!(*directory.file.borrow(), "3 own:1\n");
+        assert_eq!(*book.file.borrow(), "3 own:1\n");
     }
 }

@@ -1,85 +1,156 @@
-//! Identity checks between nodes, based on the files NODE and PEERS. A node presents its own identity to its peers, and checks that each peer is the
-//! same node as before. Only handshakes need this data, so its locks do not slow down other traffic.
+//! Node identities, as stored in the files `NODE` and `PEERS`.
+//!
+//! In each handshake a node presents its own identity, and checks that the peer still runs on the same
+//! data directory as before. Only handshakes take these locks, so they do not slow down other traffic.
 
+use std::io;
+use std::path::Path;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
 
-use quorate_raft::types::{NodeId, StartId};
+use quorate_raft::types::{ClusterId, NodeId, StartId};
 use quorate_transport::{Direction, PeerError, StorageIdentity};
-use quorate_wal::{Identity, LogError, PeerIdentity, RealDisk};
+use quorate_wal::{Identity, LogError, NodeRecord, PeerIdentity, RealDisk};
+use ring::digest::{SHA256, digest};
 
+use super::peers::KnownMembers;
 use crate::error::StartError;
-use crate::net::peers::KnownMembers;
 
-/// The identity of this node and the identities of its peers, as stored in the files NODE and PEERS.
-pub(crate) struct KnownPeers {
-    /// `None` until the node belongs to a cluster.
-    identity: Mutex<Option<Identity<RealDisk>>>,
-    /// Whether this node neither votes nor counts, because it has lost data.
-    behind: AtomicBool,
-    /// The id of this node's current start. It has a lock of its own, because `identity` stays locked while a file is written.
-    start: Mutex<StartId>,
-    welcome: Arc<KnownMembers>,
+/// The node and the cluster that a data directory belongs to.
+///
+/// A node that joined a cluster can use this to find its ids again after a restart.
+///
+/// # Examples
+///
+/// ```
+/// use quorate::{Node, NodeIdentity};
+/// # use quorate::testing::Counter;
+///
+/// # #[tokio::main]
+/// # async fn main() -> Result<(), Box<dyn std::error::Error>> {
+/// # let dir = tempfile::tempdir()?;
+/// # let data_dir = dir.path();
+/// assert_eq!(NodeIdentity::read(data_dir)?, None);
+///
+/// let node = Node::builder(data_dir).start(Counter::default()).await?;
+/// node.stop().await?;
+///
+/// let identity = NodeIdentity::read(data_dir)?.expect("the node formed a cluster");
+/// assert_eq!((identity.node, Some(identity.cluster)), (node.id(), node.cluster_id()));
+/// # Ok(())
+/// # }
+/// ```
+#[derive(Copy, Clone, PartialEq, Eq, Debug)]
+pub struct NodeIdentity {
+    /// The id of the node.
+    pub node: NodeId,
+    /// The id of its cluster.
+    pub cluster: ClusterId,
+    founded_alone: bool,
 }
 
-impl KnownPeers {
-    pub(crate) fn new(welcome: Arc<KnownMembers>) -> KnownPeers {
-        let start = Mutex::new(StartId { number: 0, value: 0 });
-        KnownPeers { identity: Mutex::new(None), behind: AtomicBool::new(false), start, welcome }
+impl NodeIdentity {
+    /// Reads the identity from a data directory. Returns `None` if the directory does not exist or does
+    /// not belong to a cluster yet.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the directory cannot be read or the identity is damaged.
+    pub fn read(data_dir: impl AsRef<Path>) -> Result<Option<NodeIdentity>, StartError> {
+        let data_dir = data_dir.as_ref();
+        if !data_dir.is_dir() {
+            return Ok(None);
+        }
+        let record = RealDisk::open(data_dir)
+            .and_then(|disk| NodeRecord::read(&disk))
+            .map_err(|source| StartError::Data { directory: data_dir.to_owned(), source })?;
+        let Some(NodeRecord { node, cluster: Some(cluster), .. }) = record else { return Ok(None) };
+        let founded_alone = cluster.founders.into_keys().eq([node]);
+        Ok(Some(NodeIdentity { node, cluster: cluster.id, founded_alone }))
     }
 
-    /// Takes over the identity of a node that belongs to a cluster. Must precede the first handshake of that cluster.
-    pub(crate) fn attach(&self, identity: Identity<RealDisk>, behind: bool) {
-        self.set_behind(behind);
+    /// Returns whether this node formed its cluster on its own and with `cluster_token`, rather than
+    /// joining it or forming it with others.
+    pub fn is_sole_founder(&self, cluster_token: &str) -> bool {
+        self.founded_alone && self.cluster.has_token(token_hash(cluster_token))
+    }
+}
+
+/// The identity of a running node, and those that it remembers of its peers.
+pub(crate) struct IdentityStore {
+    /// `None` until the node belongs to a cluster.
+    identity: Mutex<Option<Identity<RealDisk>>>,
+    /// Whether handshakes say that this node is new or has lost data.
+    catching_up: AtomicBool,
+    /// Has a lock of its own, because `identity` stays locked while a file is written.
+    start: Mutex<StartId>,
+    members: Arc<KnownMembers>,
+}
+
+impl IdentityStore {
+    pub(crate) fn new() -> IdentityStore {
+        IdentityStore {
+            identity: Mutex::new(None),
+            catching_up: AtomicBool::new(false),
+            start: Mutex::new(StartId { number: 0, value: 0 }),
+            members: Arc::default(),
+        }
+    }
+
+    pub(super) fn members(&self) -> &Arc<KnownMembers> {
+        &self.members
+    }
+
+    /// Sets the identity once the cluster is known. Must precede the first handshake for that cluster.
+    pub(crate) fn attach(&self, identity: Identity<RealDisk>, catching_up: bool) {
+        self.set_catching_up(catching_up);
         *self.start.lock().unwrap_or_else(PoisonError::into_inner) = identity.start();
         *self.identity.lock().unwrap_or_else(PoisonError::into_inner) = Some(identity);
     }
 
-    fn with_identity<T>(&self, work: impl FnOnce(&mut Identity<RealDisk>) -> T) -> T {
+    fn with_identity<T>(&self, f: impl FnOnce(&mut Identity<RealDisk>) -> T) -> T {
         let mut identity = self.identity.lock().unwrap_or_else(PoisonError::into_inner);
-        work(identity.as_mut().expect("a node without a cluster talks to no peer"))
+        f(identity.as_mut().expect("a node without a cluster talks to no peer"))
     }
 
-    /// Whether handshakes say that this node is behind.
-    pub(crate) fn is_behind(&self) -> bool {
-        self.behind.load(Ordering::Relaxed)
+    pub(super) fn is_catching_up(&self) -> bool {
+        self.catching_up.load(Ordering::Relaxed)
     }
 
-    /// Sets what handshakes say from now on, and returns the previous value.
-    pub(crate) fn set_behind(&self, behind: bool) -> bool {
-        self.behind.swap(behind, Ordering::Relaxed)
+    /// Sets the flag for future handshakes, and returns its previous value.
+    pub(crate) fn set_catching_up(&self, catching_up: bool) -> bool {
+        self.catching_up.swap(catching_up, Ordering::Relaxed)
     }
 
-    /// Keeps the node from starting on this data directory again.
+    /// Prevents the node from starting from this data directory again.
     pub(crate) fn mark_diverged(&self) -> Result<(), LogError> {
         self.with_identity(|identity| identity.mark_diverged())
     }
 
-    /// Returns the id of this node's current start. Each restart gets a new id.
-    pub(crate) fn start(&self) -> StartId {
+    /// Returns the id of this run of the node. Every restart gets a new one.
+    pub(super) fn start(&self) -> StartId {
         *self.start.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Checks whether this node accepts a connection with `peer`. For a member, stores the incarnation (the random id of its
-    /// data directory) and the id of its latest start in the file PEERS.
-    pub(crate) fn check(
+    /// Decides whether to accept a connection with `peer`, and records a member's identity in `PEERS`.
+    pub(super) fn check(
         &self,
         peer: NodeId,
-        shown: StorageIdentity,
-        opener: Direction,
+        claimed: StorageIdentity,
+        direction: Direction,
     ) -> Result<(), PeerError> {
-        if !self.welcome.admits(peer) {
+        if !self.members.may_connect(peer) {
             return Err(PeerError::UnknownNode);
         }
-        let dialed = opener == Direction::Outbound;
+        let dialed = direction == Direction::Outbound;
         let admitted = self.with_identity(|identity| {
-            if !(dialed && self.welcome.names(peer)) && identity.known_incarnation(peer).is_none() {
-                // Accept the peer, but do not store its identity: an impostor could claim the id of a future member. An identity is first stored
-                // when this node itself connects to a member, at the address from the log or the settings.
+            // An impostor could claim the id of a future member. So an identity is first recorded when this
+            // node dials a member, at an address from the log or the configuration.
+            if !(dialed && self.members.contains(peer)) && identity.known_incarnation(peer).is_none() {
                 return Ok(());
             }
-            let StorageIdentity { incarnation, start, rolled_back: behind } = shown;
-            identity.admit(peer, PeerIdentity { incarnation, start, rolled_back: behind }, dialed)
+            let StorageIdentity { incarnation, start, rolled_back } = claimed;
+            identity.admit(peer, PeerIdentity { incarnation, start, rolled_back }, dialed)
         });
         match admitted {
             Ok(()) => Ok(()),
@@ -90,27 +161,50 @@ impl KnownPeers {
         }
     }
 
-    /// Raises this node's start number (its count of starts) above `known`, the number that a peer remembers, and stores the new number on disk.
-    pub(crate) fn raise_start_above(&self, known: u64) -> Result<(), StartError> {
-        #[expect(clippy::cast_possible_truncation, reason = "any 64 of the random bits make a value")]
-        let value = random_u128()? as u64;
-        let raised = self
-            .with_identity(|identity| identity.raise_start_above(known, value).map(|()| identity.start()));
-        *self.start.lock().unwrap_or_else(PoisonError::into_inner) =
-            raised.map_err(|error| StartError::System {
-                what: "to write the file PEERS",
-                source: std::io::Error::other(error.to_string()),
-            })?;
+    /// Durably raises this node's start number above `known`, the number that a peer remembers.
+    pub(crate) fn raise_start_number(&self, known: u64) -> io::Result<()> {
+        let random = getrandom::u64().map_err(random_error)?;
+        let start = self
+            .with_identity(|identity| identity.raise_start_above(known, random).map(|()| identity.start()));
+        *self.start.lock().unwrap_or_else(PoisonError::into_inner) = start.map_err(io::Error::other)?;
         Ok(())
     }
 }
 
-/// Returns 128 random bits from the operating system, for unique ids such as a session id.
-pub(crate) fn random_u128() -> Result<u128, StartError> {
+/// Hashes a cluster token. Cluster ids and bootstrap probes are derived from the hash.
+pub(crate) fn token_hash(token: &str) -> u128 {
+    truncated_sha256(token.as_bytes())
+}
+
+/// Derives the incarnation (the random id of the data directory) to present to `peer`. Each peer sees a
+/// different value, so that it cannot use it to impersonate this node to another peer.
+pub(super) fn incarnation_for(incarnation: u128, peer: NodeId) -> u128 {
+    truncated_sha256(&[&incarnation.to_le_bytes()[..], &peer.get().to_le_bytes()].concat())
+}
+
+fn truncated_sha256(bytes: &[u8]) -> u128 {
+    u128::from_le_bytes(*digest(&SHA256, bytes).as_ref().first_chunk().expect("SHA-256 has 32 bytes"))
+}
+
+/// Returns 128 random bits from the operating system.
+pub(crate) fn random_u128() -> io::Result<u128> {
     let mut bytes = [0; 16];
-    getrandom::fill(&mut bytes).map_err(|error| StartError::System {
-        what: "random bytes",
-        source: std::io::Error::other(error.to_string()),
-    })?;
+    getrandom::fill(&mut bytes).map_err(random_error)?;
     Ok(u128::from_le_bytes(bytes))
+}
+
+fn random_error(error: getrandom::Error) -> io::Error {
+    io::Error::other(error.to_string())
+}
+
+#[cfg(test)]
+mod tests {
+    use quorate_raft::types::NodeId;
+
+    /// Peers store both values, and would reject a node whose new version computed different ones.
+    #[test]
+    fn hashes_are_stable() {
+        assert_eq!(super::token_hash("shop").to_le_bytes()[..4], [0x8d, 0x90, 0x1, 0xd3]);
+        assert_eq!(super::incarnation_for(7, NodeId::new(2)), 0xb94052c2cd8e3ea96becf0400ad153b7);
+    }
 }

@@ -1,6 +1,151 @@
-//! The node's side of the peer network: where the peers are ([`address_book`]), the connections to
-//! them ([`peers`]), and which of them may connect ([`identity`]).
+//! The node's side of the peer network: where the peers are ([`address_book`]), the connections to them
+//! ([`peers`]), and who may connect ([`identity`]). This file connects them to `quorate-transport`.
 
 pub(crate) mod address_book;
 pub(crate) mod identity;
 pub(crate) mod peers;
+
+use std::io;
+use std::sync::Arc;
+
+use quorate_raft::types::{ClusterId, GroupId};
+use quorate_replica::input::Input;
+use quorate_replica::wire;
+use quorate_transport::{
+    Endpoint, Inbound, Lane, Link, LinkEvent, Listener, ListenerHandle, SharedBootstrap, TransportConfig,
+};
+use tokio::runtime::Handle;
+use tokio::sync::mpsc;
+use tokio_util::sync::CancellationToken;
+use tokio_util::task::TaskTracker;
+
+use self::identity::{IdentityStore, incarnation_for};
+use self::peers::{Connect, Peers};
+use crate::builder::{Listen, NodeOptions};
+use crate::error::{ConfigError, StartError};
+use crate::runtime::event::Event;
+
+/// The connections of a running node.
+pub(crate) struct Network {
+    pub(crate) peers: Arc<Peers>,
+    pub(crate) inbound: ListenerHandle,
+    pub(crate) tasks: TaskTracker,
+    /// Cancels `tasks`.
+    pub(crate) stop: CancellationToken,
+}
+
+impl Network {
+    /// Starts accepting connections on the runtime `links`. Their messages and events go to `inbox`.
+    pub(crate) fn start(
+        options: &NodeOptions,
+        listener: Listener,
+        incarnation: u128,
+        bootstrap: &Arc<SharedBootstrap>,
+        identities: &Arc<IdentityStore>,
+        inbox: &mpsc::Sender<Event>,
+        links: &Handle,
+    ) -> Result<Network, ConfigError> {
+        let endpoint = Arc::new(endpoint(options, incarnation, bootstrap, identities)?);
+        if let Some(tls) = options.tls.clone() {
+            links.spawn(tls.reload_periodically());
+        }
+        let (tasks, stop) = (TaskTracker::new(), CancellationToken::new());
+        let connect: Box<Connect> = {
+            let (endpoint, inbox, tasks, links) =
+                (Arc::clone(&endpoint), inbox.clone(), tasks.clone(), links.clone());
+            Box::new(move |peer, lane, address, stop| {
+                let _runtime = links.enter();
+                let to_event = move |event| link_event(lane, &event, incarnation);
+                Link::start(Arc::clone(&endpoint), peer, lane, address, inbox.clone(), to_event, &tasks, stop)
+            })
+        };
+        let _runtime = links.enter();
+        let inbound = listener.serve(endpoint, inbox.clone(), decode, &tasks, stop.clone());
+        let peers = Arc::new(Peers::new(connect, stop.clone(), Arc::clone(identities.members())));
+        Ok(Network { peers, inbound, tasks, stop })
+    }
+}
+
+/// Creates the listener for peer connections, and registers it with the runtime `links`.
+pub(crate) async fn listen(
+    listen: Listen,
+    own_address: &str,
+    links: &Handle,
+) -> Result<Listener, StartError> {
+    let address = match listen {
+        Listen::Socket(socket) => {
+            let _runtime = links.enter();
+            return Listener::from_std(socket).map_err(StartError::system("use the listener"));
+        }
+        Listen::Address(address) => address,
+        Listen::Default => own_address.to_owned(),
+    };
+    let bind = {
+        let address = address.clone();
+        async move { Listener::bind(&address).await }
+    };
+    let bound = links.spawn(bind).await.unwrap_or_else(|error| Err(io::Error::other(error)));
+    bound.map_err(|source| StartError::Listen { address, source })
+}
+
+fn endpoint(
+    options: &NodeOptions,
+    incarnation: u128,
+    bootstrap: &Arc<SharedBootstrap>,
+    identities: &Arc<IdentityStore>,
+) -> Result<Endpoint, ConfigError> {
+    let config = TransportConfig {
+        max_peer_queue_len: options.config.max_peer_queue_len,
+        max_wire_version: options.config.max_wire_version,
+        ..TransportConfig::default()
+    };
+    config.validate().map_err(|error| ConfigError::new("config", error))?;
+    let members = Arc::clone(identities.members());
+    let [for_catch_up, for_start, for_check] = [(); 3].map(|()| Arc::clone(identities));
+    Ok(Endpoint {
+        identity: quorate_transport::Identity {
+            cluster: ClusterId::NIL,
+            group: GroupId::default(),
+            node: options.id,
+            incarnation,
+        },
+        bootstrap: Arc::clone(bootstrap),
+        is_rolled_back: Arc::new(move || for_catch_up.is_catching_up()),
+        incarnation_for: Arc::new(move |peer| incarnation_for(incarnation, peer)),
+        config,
+        tls: options.tls.clone(),
+        start: Arc::new(move || for_start.start()),
+        check_peer: Arc::new(move |peer, claimed, direction| for_check.check(peer, claimed, direction)),
+        is_member: Arc::new(move |peer| members.may_be_member(peer)),
+    })
+}
+
+/// Converts a link event for the event loop. Connecting or disconnecting may lose messages, so the Raft
+/// core must probe the peer. The bulk lane needs no such care: lost chunks are requested again anyway.
+fn link_event(lane: Lane, event: &LinkEvent, mac_key: u128) -> Event {
+    match *event {
+        LinkEvent::Up { .. } | LinkEvent::Down { .. } | LinkEvent::Unreachable { .. }
+            if lane == Lane::Bulk =>
+        {
+            Event::Ignored
+        }
+        LinkEvent::Up { peer, start, .. } => Event::Connected { peer, start },
+        LinkEvent::Down { peer, .. } => Event::Input(Input::Dropped { peer }),
+        LinkEvent::Unreachable { peer } => Event::Input(Input::ConnectionRefused { peer }),
+        // The peer claims to have seen a later start of this node. It could be lying, so check the MAC.
+        LinkEvent::StaleStart { peer, known } if known.is_signed_by(mac_key) => {
+            Event::Input(Input::StaleStart { peer, known: known.number })
+        }
+        LinkEvent::StaleStart { peer, .. } => {
+            tracing::warn!(%peer, "ignored a rejection that cites a forged start id");
+            Event::Ignored
+        }
+    }
+}
+
+/// Decodes frames on the connection's task, to keep that work off the event loop.
+fn decode(inbound: Inbound) -> Result<Event, String> {
+    let decoded = inbound.frames.into_iter().map(|frame| wire::decode(frame.kind, frame.body));
+    let messages = decoded.collect::<Result<Vec<_>, _>>().map_err(|error| error.to_string())?;
+    Ok(Event::Received { from: inbound.from, messages, permit: inbound.permit })
+}

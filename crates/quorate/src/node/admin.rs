@@ -1,152 +1,276 @@
-//! The interface for operators: transfer of the leadership and changes of the members. Every node accepts these
-//! calls.
+//! Leadership transfer and membership changes.
 
 use quorate_raft::level::Level;
-use quorate_raft::membership::{AdminRefusal, Change};
-use quorate_raft::status::Role;
+use quorate_raft::membership::Change;
 use quorate_raft::types::NodeId;
 use quorate_replica::admin::{AdminRequest, AdminResult, ClusterError};
 use tokio::sync::mpsc::error::TrySendError;
 use tokio::sync::oneshot;
 
-use crate::node::Node;
-use crate::runtime::event::{ClusterMail, Mail};
+use super::Node;
+use crate::runtime::event::Event;
+use crate::status::NodeStatus;
 
-impl<S> Node<S> {
-    /// Transfers the leadership to the node `to`, or to the voter that is most likely to take over quickly. Returns
-    /// the new leader. This may be a third node if others started an election at the same time. Proposals wait
-    /// meanwhile.
-    ///
-    /// # Errors
-    /// If the transfer is not possible, or if the other node does not take over within an election timeout. The old
-    /// leader then continues.
-    pub async fn transfer_leadership(&self, to: Option<u64>) -> Result<u64, ClusterError> {
-        let to = match to.map(NodeId::checked) {
-            // Refuse a transfer to an invalid node id, such as 0.
-            Some(None) => return Err(ClusterError::Refused(AdminRefusal::NoSuccessor)),
-            Some(Some(node)) => Some(node),
-            None => None,
-        };
-        self.ask_for_node(AdminRequest::Transfer { to }).await
+/// How long `resign` waits, in election timeouts: two until a freshly started node may take over, and
+/// one for the transfer.
+const RESIGN_ELECTION_TIMEOUTS: u32 = 3;
+
+/// A node to add to the cluster. Pass it to [`Node::add_member`].
+///
+/// # Examples
+///
+/// ```
+/// use quorate::{NewMember, NodeId};
+///
+/// let read_replica = NewMember::learner("db4.example:7481");
+/// let replacement = NewMember::voter("db5.example:7481").replacing(NodeId::new(2));
+/// # assert!(!read_replica.voter && replacement.voter);
+/// ```
+#[derive(Clone, PartialEq, Eq, Debug)]
+#[non_exhaustive]
+pub struct NewMember {
+    /// The address (`host:port`) at which the members can reach the node.
+    pub address: String,
+    /// Whether the node becomes a voter once it has caught up.
+    pub voter: bool,
+    /// The id of the node. By default the cluster assigns the next unused one.
+    pub id: Option<NodeId>,
+    /// A voter to remove in the same step in which this node becomes a voter.
+    pub replaces: Option<NodeId>,
+    /// The highest feature level that the node's binary supports. If set, the leader rejects a node
+    /// that could not apply the log.
+    pub max_level: Option<Level>,
+}
+
+impl NewMember {
+    /// Describes a node that starts as a learner, and becomes a voter once it has caught up.
+    pub fn voter(address: impl Into<String>) -> NewMember {
+        NewMember { voter: true, ..NewMember::learner(address) }
     }
 
-    /// Adds a node that the members reach at `address`, with the id `id` or the next free one. It receives the log.
-    /// If `voter` is set, it becomes a voter as soon as it has caught up, and then replaces the voter `replaces`, if
-    /// one is given. Returns the id of the node when the change is committed. Start the node with
-    /// [`NodeBuilder::joins`](crate::NodeBuilder::joins) and an empty directory.
-    ///
-    /// # Errors
-    /// The reason why the node cannot be added. After [`WasApplied::Unknown`](crate::WasApplied) check the members before you
-    /// retry.
-    pub async fn add_member(
-        &self,
-        address: impl Into<String>,
-        id: Option<u64>,
-        voter: bool,
-        replaces: Option<u64>,
-    ) -> Result<u64, ClusterError> {
-        let node = id.map(known_id).transpose()?;
-        let replaces = replaces.map(known_id).transpose()?;
-        let add = Change::Add { node, address: address.into(), voter, replaces };
-        self.ask_for_node(AdminRequest::Change(add)).await
+    /// Describes a node that replicates the log and serves requests, but neither votes nor counts
+    /// towards a quorum.
+    pub fn learner(address: impl Into<String>) -> NewMember {
+        NewMember { address: address.into(), voter: false, id: None, replaces: None, max_level: None }
     }
 
-    /// Adds a node as [`Node::add_member`] does, with a version check. `understood` is the highest feature level that the new node's binary supports.
-    /// If the cluster's level is higher, the leader refuses the node, because the node would be unable to apply the log.
-    ///
-    /// # Errors
-    /// As [`Node::add_member`].
-    pub async fn join_member(
-        &self,
-        address: impl Into<String>,
-        id: Option<u64>,
-        voter: bool,
-        replaces: Option<u64>,
-        understood: Level,
-    ) -> Result<u64, ClusterError> {
-        let node = id.map(known_id).transpose()?;
-        let replaces = replaces.map(known_id).transpose()?;
-        let change = Change::Add { node, address: address.into(), voter, replaces };
-        self.ask_for_node(AdminRequest::Join { change, max_level: understood }).await
+    /// Sets [`id`](Self::id).
+    #[must_use]
+    pub fn with_id(self, id: NodeId) -> Self {
+        NewMember { id: Some(id), ..self }
     }
 
-    /// Sends an operator's request to the cluster, and returns the node id in the answer: the new leader or the added member.
-    async fn ask_for_node(&self, request: AdminRequest) -> Result<u64, ClusterError> {
-        // The caller expects a node id in the answer. If the id is missing (the leader may run another release), report a timeout: the outcome is unknown.
-        self.ask_cluster(request).await?.map(NodeId::get).ok_or(ClusterError::TimedOut)
+    /// Sets [`replaces`](Self::replaces).
+    #[must_use]
+    pub fn replacing(self, voter: NodeId) -> Self {
+        NewMember { replaces: Some(voter), ..self }
     }
 
-    /// Makes a learner a voter as soon as it has caught up. Returns when a quorum has stored this decision.
-    ///
-    /// # Errors
-    /// As [`Node::add_member`].
-    pub async fn promote_member(&self, id: u64) -> Result<(), ClusterError> {
-        let node = known_id(id)?;
-        self.ask_cluster(AdminRequest::Change(Change::Promote { node })).await.map(|_| ())
-    }
-
-    /// Removes a node permanently; its id is never used again. Returns when the removal is committed: then the node
-    /// can be stopped and its data deleted. A leader that is removed hands over first.
-    ///
-    /// # Errors
-    /// As [`Node::add_member`].
-    pub async fn remove_member(&self, id: u64) -> Result<(), ClusterError> {
-        let node = known_id(id)?;
-        self.ask_cluster(AdminRequest::Change(Change::Remove { node })).await.map(|_| ())
-    }
-
-    /// Suggests `address` (`host:port`) as the current peer address of the member `id`, for example
-    /// from service discovery. Use it when this node and that member have both moved, so that
-    /// neither can tell the other its [advertised](crate::NodeBuilder::advertise) address.
-    ///
-    /// Needs no leader. The hint is ignored if the member is connected, is listed in
-    /// [`NodeBuilder::peers`](crate::NodeBuilder::peers), or has announced its address since this
-    /// node started.
-    pub async fn suggest_address(&self, id: u64, address: impl Into<String>) {
-        if let Some(node) = NodeId::checked(id) {
-            // A stopped node needs no addresses.
-            let _ = self.inner.inbox.send(Mail::AddressHint(node, address.into())).await;
-        }
-    }
-
-    async fn ask_cluster(&self, request: AdminRequest) -> AdminResult {
-        let (reply, answer) = oneshot::channel();
-        match self.inner.inbox.try_send(Mail::Cluster(ClusterMail { request, reply })) {
-            Ok(()) => {}
-            Err(TrySendError::Full(_)) => return Err(ClusterError::Overloaded),
-            Err(TrySendError::Closed(_)) => return Err(ClusterError::Stopped { sent: false }),
-        }
-        // The answer channel closes without an answer only when this node stops.
-        answer.await.unwrap_or(Err(ClusterError::Stopped { sent: true }))
-    }
-
-    /// If this node leads, hands over the leadership, so that writes do not pause when this node stops. If the other
-    /// nodes have just started and may not vote yet ([`Reads::Lease`](crate::Reads::Lease)), this node serves until
-    /// one of them can take over. Returns after at most three election timeouts.
-    pub async fn hand_over(&self) {
-        let status = self.status();
-        if status.role != Role::Leader {
-            return;
-        }
-        let patience = self.inner.config.election_timeout * HAND_OVER_TIMEOUTS;
-        let handed = tokio::time::timeout(patience, self.transfer_leadership(None));
-        match handed.await {
-            Ok(Ok(leader)) => tracing::info!(node = status.node, leader, "handed its leadership over"),
-            Ok(Err(error)) => tracing::info!(node = status.node, %error, "stopping while still the leader"),
-            Err(_) => {
-                tracing::info!(
-                    node = status.node,
-                    "stopping while still the leader: no other node took over in time"
-                )
-            }
-        }
+    /// Sets [`max_level`](Self::max_level).
+    #[must_use]
+    pub fn with_max_level(self, max_level: Level) -> Self {
+        NewMember { max_level: Some(max_level), ..self }
     }
 }
 
-/// How long `hand_over` waits, in election timeouts: two until another node is able to take over, and one for the transfer.
-const HAND_OVER_TIMEOUTS: u32 = 3;
+/// # Leadership and membership
+impl<S> Node<S> {
+    /// Transfers leadership to the voter that can take over soonest, and returns the new leader.
+    /// Proposals wait during the transfer.
+    ///
+    /// # Errors
+    ///
+    /// Fails if there is no other voter, or if it does not take over within an election timeout. The
+    /// old leader then carries on.
+    ///
+    /// # Examples
+    ///
+    /// ```
+    /// # use quorate::testing::{Counter, TestCluster};
+    /// # #[tokio::main]
+    /// # async fn main() -> Result<(), Box<dyn std::error::Error>> {
+    /// # let cluster = TestCluster::start(3, Counter::default).await?;
+    /// # let node = cluster.node(cluster.leader().await);
+    /// match node.transfer_leadership().await {
+    ///     Ok(leader) => println!("{leader} is the leader now"),
+    ///     Err(error) => println!("the transfer failed: {error}"),
+    /// }
+    /// # Ok(())
+    /// # }
+    /// ```
+    pub async fn transfer_leadership(&self) -> Result<NodeId, ClusterError> {
+        self.admin_request_for_id(AdminRequest::Transfer { to: None }).await
+    }
 
-/// Checks an id. A node with an invalid id cannot be a member.
-fn known_id(id: u64) -> Result<NodeId, ClusterError> {
-    NodeId::checked(id).ok_or(ClusterError::Refused(AdminRefusal::InvalidId))
+    /// Transfers leadership to `target`, and returns the new leader. That can be a third node if an
+    /// election started at the same time.
+    ///
+    /// # Errors
+    ///
+    /// Fails if `target` is not a voter, or does not take over within an election timeout.
+    ///
+    /// # Examples
+    ///
+    /// ```
+    /// # use quorate::NodeId;
+    /// # use quorate::testing::{Counter, TestCluster};
+    /// # #[tokio::main]
+    /// # async fn main() -> Result<(), Box<dyn std::error::Error>> {
+    /// # let cluster = TestCluster::start(1, Counter::default).await?;
+    /// # let node = cluster.node(cluster.leader().await);
+    /// // Transferring to the current leader succeeds immediately.
+    /// assert_eq!(node.transfer_leadership_to(node.id()).await?, node.id());
+    /// assert!(node.transfer_leadership_to(NodeId::new(9)).await.is_err());
+    /// # Ok(())
+    /// # }
+    /// ```
+    pub async fn transfer_leadership_to(&self, target: NodeId) -> Result<NodeId, ClusterError> {
+        self.admin_request_for_id(AdminRequest::Transfer { to: Some(target) }).await
+    }
+
+    /// Tries to transfer leadership away if this node is the leader, so that stopping it does not
+    /// interrupt writes. [`stop`](Self::stop) calls this; call it yourself to drain requests in between.
+    ///
+    /// Returns within three election timeouts, and logs a failure instead of returning it.
+    pub async fn resign(&self) {
+        if !self.inspect(NodeStatus::is_leader) {
+            return;
+        }
+        let node = self.id().get();
+        let timeout = self.inner.config.election_timeout * RESIGN_ELECTION_TIMEOUTS;
+        match tokio::time::timeout(timeout, self.transfer_leadership()).await {
+            Ok(Ok(leader)) => tracing::info!(node, leader = leader.get(), "transferred leadership"),
+            Ok(Err(error)) => tracing::info!(node, %error, "stopping while still the leader"),
+            Err(_) => {
+                tracing::info!(node, "stopping while still the leader: no other node took over in time")
+            }
+        }
+    }
+
+    /// Adds a node to the cluster, and returns its id once the change is committed.
+    ///
+    /// Then start the node with that id, an empty data directory and
+    /// [`NodeBuilder::join`](crate::NodeBuilder::join).
+    ///
+    /// # Errors
+    ///
+    /// Fails if the leader rejects the change or cannot be reached. If [`ClusterError::applied`] says that
+    /// the outcome is unknown, check the membership before you retry.
+    ///
+    /// # Examples
+    ///
+    /// ```
+    /// use quorate::{NewMember, Node};
+    ///
+    /// # use quorate::testing::{Counter, TestCluster};
+    /// # #[tokio::main]
+    /// # async fn main() -> Result<(), Box<dyn std::error::Error>> {
+    /// # let cluster = TestCluster::start(1, Counter::default).await?;
+    /// # let node = cluster.node(cluster.leader().await);
+    /// # let data_dir = tempfile::tempdir()?;
+    /// let listener = std::net::TcpListener::bind("127.0.0.1:0")?;
+    /// let id = node.add_member(NewMember::voter(listener.local_addr()?.to_string())).await?;
+    ///
+    /// let new_node = Node::builder(data_dir.path())
+    ///     .id(id)
+    ///     .join(node.cluster_id().expect("the cluster has formed"))
+    ///     .listener(listener)
+    ///     .start(Counter::default())
+    ///     .await?;
+    /// new_node.wait(|status| status.voter && status.voters == 2).await?;
+    /// # new_node.shutdown_now().await?;
+    /// # Ok(())
+    /// # }
+    /// ```
+    pub async fn add_member(&self, member: NewMember) -> Result<NodeId, ClusterError> {
+        let NewMember { address, voter, id, replaces, max_level } = member;
+        let change = Change::Add { node: id, address, voter, replaces };
+        let request = match max_level {
+            Some(max_level) => AdminRequest::Join { change, max_level },
+            None => AdminRequest::Change(change),
+        };
+        self.admin_request_for_id(request).await
+    }
+
+    /// Marks a learner for promotion, and returns once that decision is committed. The learner becomes a
+    /// voter as soon as it has caught up.
+    ///
+    /// # Errors
+    ///
+    /// Same as [`add_member`](Self::add_member).
+    ///
+    /// # Examples
+    ///
+    /// ```
+    /// # use quorate::NewMember;
+    /// # use quorate::testing::{Counter, TestCluster};
+    /// # #[tokio::main]
+    /// # async fn main() -> Result<(), Box<dyn std::error::Error>> {
+    /// # let cluster = TestCluster::start(1, Counter::default).await?;
+    /// # let node = cluster.node(cluster.leader().await);
+    /// # let address = "127.0.0.1:1";
+    /// let id = node.add_member(NewMember::learner(address)).await?;
+    /// node.promote_member(id).await?;
+    /// # Ok(())
+    /// # }
+    /// ```
+    pub async fn promote_member(&self, id: NodeId) -> Result<(), ClusterError> {
+        self.admin_request(AdminRequest::Change(Change::Promote { node: id })).await.map(drop)
+    }
+
+    /// Removes a node permanently; its id is never reused. A leader transfers leadership before it is
+    /// removed.
+    ///
+    /// Returns once the removal is committed. The node can then be stopped and its data deleted.
+    ///
+    /// # Errors
+    ///
+    /// Same as [`add_member`](Self::add_member).
+    ///
+    /// # Examples
+    ///
+    /// ```
+    /// # use quorate::NewMember;
+    /// # use quorate::testing::{Counter, TestCluster};
+    /// # #[tokio::main]
+    /// # async fn main() -> Result<(), Box<dyn std::error::Error>> {
+    /// # let cluster = TestCluster::start(1, Counter::default).await?;
+    /// # let node = cluster.node(cluster.leader().await);
+    /// # let id = node.add_member(NewMember::learner("127.0.0.1:1")).await?;
+    /// node.remove_member(id).await?;
+    ///
+    /// // The last voter cannot be removed.
+    /// assert!(node.remove_member(node.id()).await.is_err());
+    /// # Ok(())
+    /// # }
+    /// ```
+    pub async fn remove_member(&self, id: NodeId) -> Result<(), ClusterError> {
+        self.admin_request(AdminRequest::Change(Change::Remove { node: id })).await.map(drop)
+    }
+
+    /// Suggests `address` (`host:port`) as the current peer address of the member `id`, for example from
+    /// service discovery. Use it when this node and that member have both moved, so that neither can
+    /// tell the other its [advertised](crate::NodeBuilder::advertise) address.
+    ///
+    /// Needs no leader. The hint is ignored if the member is connected, is listed in
+    /// [`NodeBuilder::peers`](crate::NodeBuilder::peers), or has announced its address since this node
+    /// started.
+    pub async fn suggest_address(&self, id: NodeId, address: impl Into<String>) {
+        // A stopped node needs no addresses.
+        let _ = self.inner.inbox.send(Event::AddressHint(id, address.into())).await;
+    }
+
+    async fn admin_request_for_id(&self, request: AdminRequest) -> Result<NodeId, ClusterError> {
+        // A response without the id leaves the outcome unknown, like a timeout.
+        self.admin_request(request).await?.ok_or(ClusterError::TimedOut)
+    }
+
+    async fn admin_request(&self, request: AdminRequest) -> AdminResult {
+        let (reply, response) = oneshot::channel();
+        self.inner.inbox.try_send(Event::Admin { request, reply }).map_err(|error| match error {
+            TrySendError::Full(_) => ClusterError::Overloaded,
+            TrySendError::Closed(_) => ClusterError::Stopped { sent: false },
+        })?;
+        response.await.unwrap_or(Err(ClusterError::Stopped { sent: true }))
+    }
 }

@@ -1,10 +1,7 @@
-//! Backups of a running cluster. A backup is the file of a snapshot (`docs/log-format.md`): there is no second format.
-//!
-//! A linearizable read finds the last entry that may have been acknowledged. Then the newest snapshot is used if it
-//! covers that entry; otherwise the node takes one in the usual way.
+//! Online backups. A backup is a snapshot file (`docs/log-format.md`) that covers a linearizable read.
 
-use std::io;
 use std::sync::Arc;
+use std::{fmt, io};
 
 use bytes::Bytes;
 use quorate_raft::types::{EntryId, Index};
@@ -14,46 +11,31 @@ use quorate_replica::state_machine::StateMachine;
 use quorate_wal::{LogError, RealDisk, SnapshotFile, SnapshotOptions};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc};
 
-use crate::node::Node;
-use crate::runtime::event::{Mail, ReadMail, read_answer};
+use super::Node;
+use crate::error::BackupError;
+use crate::runtime::event::Event;
 
-/// A backup of the cluster: an iterator over the parts of its file, in order. Each part was checked.
+/// Opening the latest snapshot fails if the node replaces it at that very moment.
+const MAX_OPEN_ATTEMPTS: usize = 3;
+
+/// An iterator over the chunks of a backup file, each verified against its checksum. Returned by
+/// [`Node::backup`].
 ///
-/// The parts are read from the disk, so the iterator blocks. Until this value is dropped, the node keeps the file on its disk and refuses other
-/// backups.
+/// The iterator reads from disk and blocks, so use `spawn_blocking` for a large state. Until it is
+/// dropped, the node keeps the file and rejects other backups.
 pub struct Backup {
     file: SnapshotFile<RealDisk>,
-    /// The index of the next part of the backup file that the iterator returns.
-    next: u64,
-    inbox: mpsc::Sender<Mail>,
+    next_chunk: u64,
+    inbox: mpsc::Sender<Event>,
     _permit: OwnedSemaphorePermit,
 }
 
-/// Why there is no backup. A later attempt may succeed.
-#[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
-pub enum BackupError {
-    /// Another backup is being read from this node.
-    #[error("another backup is being read from this node: try again when it has ended, or ask another node")]
-    UnderWay,
-    /// The linearizable read failed. A backup begins with this read to learn which writes it must include.
-    #[error("{0}")]
-    Read(#[from] ReadError),
-    /// The node could not write a snapshot.
-    #[error(
-        "this node could not write a snapshot: its log has the reason; free some space on its disk, or ask another node"
-    )]
-    NotWritten,
-    /// The newest snapshot of the node cannot be read. The node takes a new one.
-    #[error("the newest snapshot of this node cannot be read ({0}): it takes a new one; try again")]
-    Unreadable(String),
-}
-
-/// The snapshots of a node, as a source of backups.
+/// Gives a node's handles access to its snapshot files.
 pub(crate) struct BackupSource {
     disk: RealDisk,
-    /// The cluster in these options is not known yet when the node starts.
+    /// `cluster` is a placeholder, because it may be unknown when the node starts.
     options: SnapshotOptions,
-    /// Allows one backup at a time: an open backup keeps its snapshot file on disk even after the node has replaced the snapshot.
+    /// One backup at a time, because each pins a snapshot on disk.
     permits: Arc<Semaphore>,
 }
 
@@ -63,67 +45,79 @@ impl BackupSource {
     }
 }
 
+/// # Backups
 impl<S: StateMachine> Node<S> {
-    /// Takes a backup of the cluster while it serves. It holds every write that was acknowledged on any node before
-    /// this call, and some later ones. [`recovery::restore`](crate::recovery::restore) makes a new cluster from it.
+    /// Takes a backup while the cluster keeps serving requests.
     ///
-    /// ```no_run
-    /// # use std::io::Write;
-    /// # async fn example<S: quorate::StateMachine>(node: quorate::Node<S>) -> Result<(), Box<dyn std::error::Error>> {
-    /// let mut file = std::fs::File::create_new("monday.backup")?;
-    /// for part in node.backup().await? {
-    ///     file.write_all(&part?)?; // blocks: use `spawn_blocking` for a large state
+    /// The backup includes every write that was acknowledged, on any node, before this call. If the
+    /// latest snapshot is too old for that, the node takes a new one first.
+    /// [`recovery::restore`](crate::recovery::restore) creates a new cluster from the file.
+    ///
+    /// # Errors
+    ///
+    /// See [`BackupError`].
+    ///
+    /// # Examples
+    ///
+    /// ```
+    /// use std::io::Write;
+    ///
+    /// # use quorate::testing::{Counter, TestCluster};
+    /// # #[tokio::main]
+    /// # async fn main() -> Result<(), Box<dyn std::error::Error>> {
+    /// # let cluster = TestCluster::start(1, Counter::default).await?;
+    /// # let node = cluster.node(cluster.leader().await);
+    /// # let dir = tempfile::tempdir()?;
+    /// # let path = dir.path().join("monday.backup");
+    /// let mut file = std::fs::File::create_new(path)?;
+    /// for chunk in node.backup().await? {
+    ///     file.write_all(&chunk?)?;
     /// }
     /// file.sync_all()?;
     /// # Ok(())
     /// # }
     /// ```
-    ///
-    /// # Errors
-    /// See [`BackupError`]. A node reads one backup at a time.
     pub async fn backup(&self) -> Result<Backup, BackupError> {
         let source = &self.inner.backups;
-        let permit = Arc::clone(&source.permits).try_acquire_owned().map_err(|_| BackupError::UnderWay)?;
-        let (mail, answer) = ReadMail::new(|_: &S, place| place.applied.index, self.permit()?);
-        self.send_read(Mail::Read(mail))?;
-        let through = read_answer(answer).await?;
-
-        let mut published = self.inner.published.clone();
-        let failed = published.borrow().replica.snapshots_failed;
-        let wanted = Mail::Done(Input::SnapshotWanted { through });
-        self.inner.inbox.send(wanted).await.map_err(|_| ReadError::Stopped)?;
-        let is_covered = {
-            let known = published.wait_for(|now| {
-                now.status.snapshot_index >= through.0 || now.replica.snapshots_failed > failed
-            });
-            known.await.map_err(|_| ReadError::Stopped)?.status.snapshot_index >= through.0
-        };
-        if !is_covered {
-            return Err(BackupError::NotWritten);
-        }
+        let permit = Arc::clone(&source.permits).try_acquire_owned().map_err(|_| BackupError::InProgress)?;
+        let through = self.read_with_position(|_, position| position.applied.index).await?;
+        self.ensure_snapshot(through).await?;
 
         let cluster = self.cluster_id().expect("a node that has served a read belongs to a cluster");
         let options = SnapshotOptions { cluster, ..source.options };
         let (disk, inbox) = (source.disk.clone(), self.inner.inbox.clone());
-        let opened = tokio::task::spawn_blocking(move || newest(&disk, &options)).await;
-        match opened.unwrap_or_else(|panic| Err(panic.to_string())) {
-            Ok(file) => Ok(Backup { file, next: 0, inbox, _permit: permit }),
+        let opened = tokio::task::spawn_blocking(move || open_latest(&disk, &options)).await;
+        match opened.unwrap_or_else(|panic| Err(panic.into())) {
+            Ok(file) => Ok(Backup { file, next_chunk: 0, inbox, _permit: permit }),
             Err(error) => {
                 replace_snapshot(&inbox);
                 Err(BackupError::Unreadable(error))
             }
         }
     }
+
+    /// Waits until the node has a snapshot that covers the entry `through`.
+    async fn ensure_snapshot(&self, through: Index) -> Result<(), BackupError> {
+        let mut published = self.inner.published.clone();
+        let failures = published.borrow().replica.snapshots_failed;
+        let request = Event::Input(Input::SnapshotWanted { through });
+        self.inner.inbox.send(request).await.map_err(|_| ReadError::Stopped)?;
+        let finished = published.wait_for(|now| {
+            now.status.snapshot_index >= through.0 || now.replica.snapshots_failed > failures
+        });
+        let snapshot_index = finished.await.map_err(|_| ReadError::Stopped)?.status.snapshot_index;
+        if snapshot_index >= through.0 { Ok(()) } else { Err(BackupError::SnapshotFailed) }
+    }
 }
 
 impl Backup {
-    /// The last entry that the backup covers.
+    /// Returns the last log entry that the backup covers.
     pub fn last_entry(&self) -> EntryId {
         self.file.meta().last
     }
 
-    /// The size of the backup file in bytes.
-    pub fn bytes(&self) -> u64 {
+    /// Returns the size of the backup file in bytes.
+    pub fn size(&self) -> u64 {
         self.file.name().bytes
     }
 }
@@ -132,40 +126,42 @@ impl Iterator for Backup {
     type Item = io::Result<Bytes>;
 
     fn next(&mut self) -> Option<io::Result<Bytes>> {
-        let part = self.file.chunk(self.next);
-        self.next += 1;
-        part.map_err(|error| {
-            self.next = self.file.chunks();
-            replace_snapshot(&self.inbox);
-            io::Error::other(error)
-        })
-        .transpose()
+        let chunk = self.file.chunk(self.next_chunk);
+        self.next_chunk += 1;
+        chunk
+            .map_err(|error| {
+                self.next_chunk = self.file.chunks();
+                replace_snapshot(&self.inbox);
+                io::Error::other(error)
+            })
+            .transpose()
     }
 }
 
-/// Opens the newest snapshot.
-fn newest(disk: &RealDisk, options: &SnapshotOptions) -> Result<SnapshotFile<RealDisk>, String> {
-    let mut reason = "the file is missing".to_owned();
-    for _ in 0..OPEN_TRIES {
+impl fmt::Debug for Backup {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Backup")
+            .field("last_entry", &self.last_entry())
+            .field("size", &self.size())
+            .finish_non_exhaustive()
+    }
+}
+
+fn open_latest(disk: &RealDisk, options: &SnapshotOptions) -> io::Result<SnapshotFile<RealDisk>> {
+    for _ in 0..MAX_OPEN_ATTEMPTS {
         match SnapshotFile::newest(disk, options) {
             Ok(Some(file)) => return Ok(file),
-            // The snapshot file was replaced by a newer one between listing the directory and opening the file. Try again.
-            Err(LogError::Io { source, .. }) if source.kind() == io::ErrorKind::NotFound => {}
             Ok(None) => break,
-            Err(error) => {
-                reason = error.to_string();
-                break;
-            }
+            // Replaced between listing the directory and opening the file.
+            Err(LogError::Io { source, .. }) if source.kind() == io::ErrorKind::NotFound => {}
+            Err(error) => return Err(io::Error::other(error)),
         }
     }
-    Err(reason)
+    Err(io::Error::new(io::ErrorKind::NotFound, "the file is missing"))
 }
 
-/// Asks the main loop for a new snapshot, because the newest one is damaged. If the loop's inbox is full, the request is
-/// dropped; the next backup then finds the same damage and asks again.
-fn replace_snapshot(inbox: &mpsc::Sender<Mail>) {
-    let _ = inbox.try_send(Mail::Done(Input::SnapshotWanted { through: Index(u64::MAX) }));
+/// Requests a new snapshot because the latest one is damaged. If the inbox is full, the next backup
+/// finds the same damage and asks again.
+fn replace_snapshot(inbox: &mpsc::Sender<Event>) {
+    let _ = inbox.try_send(Event::Input(Input::SnapshotWanted { through: Index(u64::MAX) }));
 }
-
-/// How many times a backup tries to open the newest snapshot. An attempt fails if the node replaces the snapshot at that moment, which is rare.
-const OPEN_TRIES: usize = 3;

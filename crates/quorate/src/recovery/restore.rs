@@ -1,75 +1,97 @@
-//! Creates a new cluster from a backup. As after the loss of a quorum, the new cluster starts with one member and a new cluster id.
+//! Creates a new cluster from a backup.
 
 use std::path::Path;
 
 use quorate_raft::level::Level;
-use quorate_raft::types::{EntryId, NodeId};
+use quorate_raft::types::NodeId;
+use quorate_replica::state_machine::MIN_FEATURE_LEVEL;
 use quorate_wal::{LogError, RealDisk, SnapshotFile, bootstrap_from_backup};
 
-use super::{
-    LastEntry, Recovered, RecoveryError, alone, beside, founding, give_name, make_room, new_cluster,
-    remove_unfinished, system,
-};
+use super::new_cluster::{Destination, LastEntry, sole_voter};
+use super::{Recovered, RecoveryError};
 
-/// Creates a new cluster from the file `backup` ([`Backup`](crate::Backup)), in the new directory `into`. Its only member is
-/// `node`, by default the voter with the lowest id in the backup. Start that node with the token in [`Recovered`], and add other members. The
-/// members of the old cluster may join under their old ids, in any order.
-///
-/// The whole backup is checked while it is copied. `max_feature_level` is [`StateMachine::max_feature_level`] of the binary for
-/// the new cluster.
-///
-/// # Errors
-/// [`RecoveryError::Backup`] if the backup cannot be used. An error never leaves an incomplete directory `into`.
-///
-/// [`StateMachine::max_feature_level`]: crate::StateMachine::max_feature_level
-pub fn restore(
-    backup: &Path,
-    into: &Path,
-    node: Option<NodeId>,
-    max_feature_level: u16,
-) -> Result<Recovered, RecoveryError> {
-    let max_level = Level::supported_with(max_feature_level);
-    let opened = RealDisk::directory_of(backup)
-        .and_then(|(disk, name)| SnapshotFile::open_backup(&disk, &name, max_level));
-    let backup = opened.map_err(RecoveryError::Backup)?;
-    let beside = beside(into)?;
-    make_room(into, &beside)?;
-    let last = write(backup, node, &beside);
-    let (mark, last) = last.inspect_err(|_| {
-        // Ignore a failed cleanup: the write error is more useful, and the next call tries the cleanup again.
-        let _ = remove_unfinished(&beside);
-    })?;
-    give_name(&beside, into)?;
-    Ok(Recovered {
-        cluster: mark.cluster,
-        token: mark.token,
-        node: mark.founder,
-        last,
-        directory: into.to_owned(),
-    })
+/// Options for [`restore`].
+#[derive(Clone, PartialEq, Eq, Debug)]
+#[non_exhaustive]
+pub struct RestoreOptions {
+    /// The id of the new cluster's only member. Defaults to the lowest voter id in the backup.
+    pub node: Option<NodeId>,
+    /// The [`max_feature_level`](crate::StateMachine::max_feature_level) of the binary that will run the new cluster.
+    /// A backup that needs a higher level is rejected. Defaults to 1.
+    pub max_feature_level: u16,
 }
 
-/// Writes the new cluster's data directory from the backup, at the temporary path `beside`.
-fn write(
-    backup: SnapshotFile<RealDisk>,
-    node: Option<NodeId>,
-    beside: &Path,
-) -> Result<(quorate_wal::Tombstone, EntryId), RecoveryError> {
+impl Default for RestoreOptions {
+    fn default() -> RestoreOptions {
+        RestoreOptions { node: None, max_feature_level: MIN_FEATURE_LEVEL }
+    }
+}
+
+/// Creates a new cluster from the file `backup`, in the directory `into`, which must not exist yet.
+///
+/// Every checksum is verified while the data is copied. The members of the old cluster may later join under their old
+/// ids, in any order.
+///
+/// # Errors
+///
+/// Returns [`RecoveryError::Backup`] if the file cannot be used. A failure never leaves an incomplete `into` behind.
+///
+/// # Examples
+///
+/// ```
+/// use quorate::Node;
+/// use quorate::recovery::{RestoreOptions, restore};
+///
+/// # use quorate::testing::{Counter, TestCluster};
+/// # #[tokio::main]
+/// # async fn main() -> Result<(), Box<dyn std::error::Error>> {
+/// # let cluster = TestCluster::start(1, Counter::default).await?;
+/// # let node = cluster.node(cluster.leader().await);
+/// # let dir = tempfile::tempdir()?;
+/// # let (backup, data_dir) = (dir.path().join("monday.backup"), dir.path().join("data"));
+/// # node.propose(42).await?;
+/// # std::fs::write(&backup, node.backup().await?.collect::<Result<Vec<_>, _>>()?.concat())?;
+/// let restored = restore(backup, data_dir, &RestoreOptions::default())?;
+/// let node = Node::builder(restored.directory)
+///     .id(restored.node)
+///     .cluster_token(restored.token)
+///     .start(Counter::default())
+///     .await?;
+/// # node.ready().await?;
+/// assert_eq!(node.read(Counter::value).await?, 42);
+/// # node.stop().await?;
+/// # Ok(())
+/// # }
+/// ```
+pub fn restore(
+    backup: impl AsRef<Path>,
+    into: impl AsRef<Path>,
+    options: &RestoreOptions,
+) -> Result<Recovered, RecoveryError> {
+    let max_level = Level::supported_with(options.max_feature_level);
+    let backup = RealDisk::directory_of(backup.as_ref())
+        .and_then(|(disk, name)| SnapshotFile::open_backup(&disk, &name, max_level))
+        .map_err(RecoveryError::Backup)?;
+    let destination = Destination::new(into.as_ref())?;
+    destination.prepare()?;
+
     let meta = backup.meta();
-    let node = node.or(meta.membership.voters.first().copied()).expect("a membership has a voter");
-    let mark = new_cluster(node).map_err(|error| system("generate a cluster id for", beside, &error))?;
-    let before = LastEntry { id: meta.last, timestamp_ms: meta.timestamp_ms, uptime_ms: meta.uptime_ms };
-    // Do not copy the addresses from the backup: they belong to the old nodes, which may still run.
-    let mut membership = alone(node, &meta.membership, meta.membership.highest_id());
-    membership.addresses.clear();
-    let founding = founding(&mark, &before, membership, beside)?;
-    let failed = |source| {
+    let node = options.node.or(meta.membership.voters.first().copied()).expect("a membership has a voter");
+    let last = LastEntry { id: meta.last, timestamp_ms: meta.timestamp_ms, uptime_ms: meta.uptime_ms };
+    // The addresses in the backup are dropped: they belong to the old nodes, which may still be running.
+    let membership = sole_voter(node, &meta.membership, meta.membership.highest_id());
+    let (tombstone, plan) = destination.plan(node, last, membership)?;
+
+    let written =
+        RealDisk::open(&destination.staging).and_then(|disk| bootstrap_from_backup(backup, &disk, &plan));
+    if let Err(source) = written {
+        // If the cleanup fails too, the next attempt repeats it.
+        let _ = destination.remove_staging();
         if matches!(source, LogError::Corrupt { .. }) {
-            return RecoveryError::Backup(source);
+            return Err(RecoveryError::Backup(source));
         }
-        RecoveryError::Data { directory: beside.to_owned(), source }
-    };
-    let disk = RealDisk::open(beside).map_err(failed)?;
-    bootstrap_from_backup(backup, &disk, &founding).map_err(failed)?;
-    Ok((mark, founding.entry.id))
+        return Err(RecoveryError::Data { directory: destination.staging, source });
+    }
+    destination.commit()?;
+    Ok(destination.into_recovered(tombstone, Some(plan.entry.id)))
 }

@@ -1,49 +1,82 @@
-//! The time between the start of a node on an empty data directory and the moment at which it knows its cluster (ADR 37).
+//! The phase in which a node with an empty data directory finds or forms its cluster (ADR 37).
 //!
-//! The log cannot be created yet, because its checksums include the cluster id. The main loop already runs, on an empty replica: it reports the
-//! status, and proposals wait for a leader as they do during an election.
+//! The log cannot be created yet, because its checksums include the cluster id. The event loop already
+//! runs on an empty replica, so the node reports its status, and proposals wait for a leader as they do
+//! during an election.
 
+use std::sync::Arc;
 use std::time::Duration;
 
-use quorate_raft::bootstrap::ClusterRecord;
-use quorate_replica::apply::Applier;
+use quorate_raft::bootstrap::{Bootstrap, ClusterRecord};
+use quorate_raft::raft::Raft;
+use quorate_replica::input::Input;
 use quorate_replica::state_machine::StateMachine;
-use quorate_transport::SharedBootstrap;
-use tokio::sync::mpsc;
+use quorate_wal::Owner;
 
-use crate::error::NodeError;
-use crate::runtime::event_loop::Loop;
-use crate::runtime::workers::log::{ApplierJob, serve_read};
+use super::event::Event;
+use super::start::Assembled;
+use super::storage::{Storage, open_log};
+use super::supervisor::Supervisor;
+use super::workers::applier::{ApplierJob, serve_read};
+use crate::error::{NodeError, StartError};
 
-/// How long a node waits before it forms a new cluster. If this node once founded a cluster that has grown since, the members that joined are
-/// dialling its address, and must get the chance to say so. The delay exceeds their longest pause between two attempts.
+/// How long a node waits before it forms a new cluster. It may have founded one before it lost its disk,
+/// and the members that joined since need a chance to say so. Exceeds their longest reconnect backoff.
 const FORMING_DELAY: Duration = Duration::from_millis(1_200);
 
-/// Runs `main_loop` until the bootstrap protocol has decided on a cluster.
-///
-/// # Errors
-/// If the node is stopped first.
-pub(crate) async fn find_cluster<S: StateMachine>(
-    bootstrap: &SharedBootstrap,
-    main_loop: &mut Loop,
-    applier: &Applier<S>,
-    jobs: &mut mpsc::Receiver<ApplierJob>,
-) -> Result<ClusterRecord, NodeError> {
-    let decision = async {
-        if let Ok(record) = tokio::time::timeout(FORMING_DELAY, bootstrap.decision()).await {
-            return record;
+impl<S: StateMachine> Assembled<S> {
+    /// Waits until the cluster is known, creates the log, and starts the node.
+    pub(super) async fn bootstrap(mut self) -> Result<Supervisor, NodeError> {
+        let node = self.shutdown.node;
+        tracing::info!(
+            node = node.get(),
+            "the data directory is empty: asking the initial members whether a cluster exists"
+        );
+        let cluster = self.find_cluster().await?;
+        let Storage::Empty(dir, record) = self.storage else { unreachable!("only an empty node bootstraps") };
+        let (owner, max_level) =
+            (Owner { cluster: cluster.id, node }, self.workers.snapshot_options.max_level);
+        let (log, stored, identity) = record
+            .bootstrap(&dir, &cluster)
+            .and_then(|()| open_log(dir, owner, record.incarnation, &self.event_loop.config, max_level))
+            .map_err(|source| {
+                NodeError::bootstrap(StartError::Data { directory: self.data_dir.clone(), source })
+            })?;
+        tracing::info!(node = node.get(), cluster = %cluster.id, founder = !stored.hard_state.rolled_back, "bootstrapped");
+
+        self.storage = Storage::Open(Box::new(log));
+        self.workers.snapshot_options.cluster = cluster.id;
+        self.event_loop.identities.attach(identity, stored.hard_state.rolled_back);
+        self.event_loop.replica.on_bootstrapped(Raft::new(self.raft_config.clone(), stored));
+        self.event_loop.bootstrap.with(Bootstrap::on_persisted);
+        let membership = self.event_loop.replica.raft().membership();
+        self.event_loop.update_links(&membership);
+        if membership.voters.len() == 1 {
+            // A sole voter need not wait for an election timeout on top of `FORMING_DELAY`.
+            let _ = self.workers.inbox.try_send(Event::Input(Input::Campaign));
         }
-        bootstrap.with(|state| state.allow_forming());
-        bootstrap.decision().await
-    };
-    let stale_reads = async {
-        while let Some(ApplierJob::Read { read, time_ms }) = jobs.recv().await {
-            serve_read(applier, read, time_ms);
+        self.spawn().map_err(NodeError::bootstrap)
+    }
+
+    /// Runs the event loop, and serves stale reads, until the bootstrap protocol decides on a cluster.
+    async fn find_cluster(&mut self) -> Result<ClusterRecord, NodeError> {
+        let bootstrap = Arc::clone(&self.event_loop.bootstrap);
+        let decision = async {
+            if let Ok(record) = tokio::time::timeout(FORMING_DELAY, bootstrap.decision()).await {
+                return record;
+            }
+            bootstrap.with(|state| state.allow_forming());
+            bootstrap.decision().await
+        };
+        let stale_reads = async {
+            while let Some(ApplierJob::Read { read, time_ms }) = self.workers.queues.applier.recv().await {
+                serve_read(&self.applier, read, time_ms);
+            }
+        };
+        tokio::select! {
+            record = decision => Ok(record),
+            result = self.event_loop.run() => result.and(Err(NodeError::Stopped)),
+            () = stale_reads => unreachable!("a replica without a log only requests reads"),
         }
-    };
-    tokio::select! {
-        record = decision => Ok(record),
-        end = main_loop.run() => Err(end.err().unwrap_or(NodeError::Stopped)),
-        () = stale_reads => unreachable!("a replica without a log only asks for reads"),
     }
 }

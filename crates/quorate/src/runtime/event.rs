@@ -1,4 +1,4 @@
-//! The messages that a node's main loop receives in its inbox, and the channels for the answers.
+//! The events that the event loop receives in its inbox.
 
 use std::any::Any;
 use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};
@@ -17,127 +17,111 @@ use tokio::sync::{OwnedSemaphorePermit, mpsc, oneshot};
 use crate::error::StatusError;
 use crate::status::NodeStatus;
 
-/// An item in the inbox.
-pub(crate) enum Mail {
-    /// A proposal of a caller.
-    Propose(ProposalMail),
-    /// A linearizable read of a caller.
-    Read(ReadMail),
-    /// A read of the local, possibly stale state. Through the channel, the main loop reports how long ago this node last heard from a leader.
-    ReadStale(ReadMail, oneshot::Sender<Option<Duration>>),
-    /// Messages of a peer, in order. Dropping `room` returns their bytes to the transport's budget for inbound messages.
-    Received { from: NodeId, messages: Vec<PeerMessage>, room: InboxPermit },
-    /// A report from another thread, for example: a log write is durable, entries were applied or fetched, or messages to a peer were lost.
-    Done(Input),
-    /// A request of an operator to the cluster.
-    Cluster(ClusterMail),
-    /// A link event that the loop ignores, such as a reconnect of the snapshot link: the replica requests missing chunks again anyway.
-    Nothing,
-    /// The link to the given peer has connected; messages sent earlier may be lost. The `u64` is this node's start number
-    /// (its count of starts), which the peer accepted in the handshake.
-    Linked(NodeId, u64),
-    /// A caller asks for the status of all members.
-    AskStatus(StatusAnswers),
+pub(crate) enum Event {
+    Propose(ProposeRequest),
+    /// A linearizable read.
+    Read(ReadRequest),
+    /// A read of the local state. The channel receives the time since the last contact with a leader.
+    ReadStale(ReadRequest, oneshot::Sender<Option<Duration>>),
+    /// A leadership transfer or membership change.
+    Admin {
+        request: AdminRequest,
+        reply: oneshot::Sender<AdminResult>,
+    },
+    /// A request for the status of all members.
+    ClusterStatus(StatusSender),
     /// The application suggests an address for a member.
     AddressHint(NodeId, String),
+    /// Messages from a peer, in order. Dropping `permit` returns their bytes to the transport's budget.
+    Received {
+        from: NodeId,
+        messages: Vec<PeerMessage>,
+        permit: InboxPermit,
+    },
+    /// The link to `peer` has connected, so earlier messages may have been lost. `start` is this node's
+    /// start number, which the peer accepted in the handshake.
+    Connected {
+        peer: NodeId,
+        start: u64,
+    },
+    /// An input that goes straight to the replica, such as the result of a worker's job.
+    Input(Input),
+    /// A link event that needs no action.
+    Ignored,
 }
 
-impl Mail {
-    /// Returns the bytes that this item counts against the inbox's size limit: the command size for a proposal, otherwise 0.
+impl Event {
+    /// Returns the number of bytes that this event holds of the inbox budget.
     pub(crate) fn command_bytes(&self) -> usize {
-        match self {
-            Mail::Propose(proposal) => proposal.command.body.len(),
-            Mail::Read(_)
-            | Mail::ReadStale(..)
-            | Mail::Received { .. }
-            | Mail::Done(_)
-            | Mail::Cluster(_)
-            | Mail::AddressHint(..)
-            | Mail::Nothing
-            | Mail::Linked(..)
-            | Mail::AskStatus(_) => 0,
-        }
+        if let Event::Propose(request) = self { request.command.body.len() } else { 0 }
     }
 }
 
-/// Sends a worker thread's result to the node's main loop. Blocks while the inbox is full; the main loop always makes space eventually. If the main
-/// loop has ended, the result is dropped.
-pub(crate) fn report(inbox: &mpsc::Sender<Mail>, mail: Mail) {
-    let _ = inbox.blocking_send(mail);
+/// Sends a worker's result to the event loop, blocking while the inbox is full. The result is dropped if
+/// the loop has exited.
+pub(crate) fn report(inbox: &mpsc::Sender<Event>, input: Input) {
+    let _ = inbox.blocking_send(Event::Input(input));
 }
 
-/// The channel that delivers each member's status to a caller of `cluster_status`. It is closed when the caller stops waiting.
-pub(crate) type StatusAnswers = mpsc::Sender<(u64, Result<NodeStatus, StatusError>)>;
+/// Delivers each member's status to a caller of `Node::cluster_status`.
+pub(crate) type StatusSender = mpsc::Sender<(NodeId, Result<NodeStatus, StatusError>)>;
 
-/// A proposal and the channel for its answer. If the channel is dropped, the caller learns that the node has stopped.
-pub(crate) struct ProposalMail {
+pub(crate) struct ProposeRequest {
     pub(crate) command: CommandEnvelope,
     pub(crate) explain: bool,
-    /// How long the caller waits, in ticks; `None` for the limit of the node.
+    /// `None` selects the configured timeout.
     pub(crate) timeout_ticks: Option<u64>,
+    /// Dropping the sender tells the caller that the node has stopped.
     pub(crate) reply: oneshot::Sender<ProposalResponse>,
 }
 
-/// A request of an operator and the channel for its answer.
-pub(crate) struct ClusterMail {
-    pub(crate) request: AdminRequest,
-    pub(crate) reply: oneshot::Sender<AdminResult>,
-}
+/// A read closure and the channel for its result, with the type of the state machine erased.
+pub(crate) struct ReadRequest(Box<ReadFn>);
 
-/// A read and the channel for its result. It hides the type of the state machine from the loop.
-pub(crate) struct ReadMail(Box<ReadOnce>);
+type ReadFn = dyn FnOnce(Result<(&dyn Any, AppliedPosition), ReadError>) + Send;
 
-/// The callback of a read. It is called with the state, or with an error if the state cannot be read.
-type ReadOnce = dyn FnOnce(Result<(&dyn Any, AppliedPosition), ReadError>) + Send;
+pub(crate) type ReadReceiver<T> = oneshot::Receiver<Result<std::thread::Result<T>, ReadError>>;
 
-/// The position in the log of the state that a read sees, and the time of the read.
+/// The point in the log, and in time, at which a read runs.
 #[derive(Copy, Clone, PartialEq, Eq, Debug)]
 pub(crate) struct AppliedPosition {
-    /// The last applied entry.
     pub(crate) applied: EntryId,
-    /// The time of the read, in milliseconds since 1970. A stale read uses the timestamp of the last applied entry. A linearizable read uses the
-    /// maximum of that timestamp and the timestamp that the next entry would get.
+    /// Milliseconds since the Unix epoch. For a stale read, the timestamp of `applied`. For a
+    /// linearizable read, the timestamp that the next entry would get, if that is later.
     pub(crate) timestamp_ms: u64,
 }
 
-/// The receiver of a read's result.
-pub(crate) type ReadAnswer<T> = oneshot::Receiver<Result<std::thread::Result<T>, ReadError>>;
-
-impl ReadMail {
-    /// Wraps the closure `read` as an inbox item, and also returns the receiver for its result. `permit` counts the read
-    /// against the limit of concurrent reads until the read has run, is refused, or is dropped.
+impl ReadRequest {
+    /// Wraps `f`. The request holds `permit` until it has run, failed or been dropped.
     pub(crate) fn new<S: 'static, T: Send + 'static>(
-        read: impl FnOnce(&S, AppliedPosition) -> T + Send + 'static,
+        f: impl FnOnce(&S, AppliedPosition) -> T + Send + 'static,
         permit: OwnedSemaphorePermit,
-    ) -> (ReadMail, ReadAnswer<T>) {
-        let (reply, answer) = oneshot::channel();
+    ) -> (ReadRequest, ReadReceiver<T>) {
+        let (sender, receiver) = oneshot::channel();
         let job = move |state: Result<(&dyn Any, AppliedPosition), ReadError>| {
             let _permit = permit;
-            let result = state.map(|(state, place)| {
+            let result = state.map(|(state, position)| {
                 let state = state.downcast_ref::<S>().expect("a node has one type of state machine");
-                // Catch a panic in the application's read closure and pass it to the caller, so that it does not stop the applier thread.
-                catch_unwind(AssertUnwindSafe(|| read(state, place)))
+                // A panic in the caller's closure must not take down the applier.
+                catch_unwind(AssertUnwindSafe(|| f(state, position)))
             });
-            // Ignore a send error: it only means that the caller has stopped waiting.
-            let _ = reply.send(result);
+            let _ = sender.send(result);
         };
-        (ReadMail(Box::new(job)), answer)
+        (ReadRequest(Box::new(job)), receiver)
     }
 
-    /// Runs the read on the state and answers the caller.
-    pub(crate) fn run(self, state: &dyn Any, place: AppliedPosition) {
-        (self.0)(Ok((state, place)));
+    pub(crate) fn run(self, state: &dyn Any, position: AppliedPosition) {
+        (self.0)(Ok((state, position)));
     }
 
-    /// Refuses the read with this error.
-    pub(crate) fn refuse(self, error: ReadError) {
+    pub(crate) fn fail(self, error: ReadError) {
         (self.0)(Err(error));
     }
 }
 
-/// Waits for the result of a read. A panic inside the closure continues in the caller.
-pub(crate) async fn read_answer<T>(answer: ReadAnswer<T>) -> Result<T, ReadError> {
-    match answer.await.map_err(|_| ReadError::Stopped)?? {
+/// Waits for the result of a read, and resumes a panic of its closure.
+pub(crate) async fn read_result<T>(receiver: ReadReceiver<T>) -> Result<T, ReadError> {
+    match receiver.await.map_err(|_| ReadError::Stopped)?? {
         Ok(value) => Ok(value),
         Err(panic) => resume_unwind(panic),
     }

@@ -1,14 +1,17 @@
 //! The threads of a running node.
 //!
-//! [`start`] assembles a node and hands it to the [`supervisor`]. The [`event_loop`] owns the
-//! replica: it feeds it the [`event`]s from its inbox and passes blocking work to the [`workers`].
+//! [`start`] assembles a node and hands it to the [`supervisor`]. The [`event_loop`] owns the replica:
+//! it feeds it the [`event`]s from its inbox and passes blocking work to the [`workers`]. A node with an
+//! empty data directory goes through [`bootstrap`] first.
 
 mod bootstrap;
-pub(crate) mod clock;
+mod clock;
 pub(crate) mod event;
-pub(crate) mod event_loop;
+mod event_loop;
 pub(crate) mod inbox_budget;
+mod logging;
 pub(crate) mod start;
+mod storage;
 mod supervisor;
 mod tickets;
 pub(crate) mod workers;

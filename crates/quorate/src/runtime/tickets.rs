@@ -1,21 +1,20 @@
-//! A table of waiting callers, each identified by a number (its ticket). Tickets are consecutive, and most callers are answered in order. So the
-//! table can be a queue indexed by ticket, which needs no hashing and no allocation for each proposal.
+//! A table of waiting callers, keyed by ticket.
+//!
+//! Tickets are consecutive and mostly complete in order, so the table is a queue: no hashing, and no allocation per proposal.
 
 use std::collections::VecDeque;
 
 use quorate_replica::input::Ticket;
 
-/// A table that stores each value under a new, consecutive number: its ticket.
 pub(crate) struct Tickets<T> {
-    /// The ticket number that belongs to `slots[0]`.
+    /// The ticket of `slots[0]`.
     base: u64,
     slots: VecDeque<Option<T>>,
-    /// The number of stored values. Invariant: it equals the number of `Some` elements in `slots`.
+    /// The number of occupied slots.
     len: usize,
 }
 
 impl<T> Tickets<T> {
-    /// An empty table; the first ticket is 1.
     pub(crate) fn new() -> Tickets<T> {
         Tickets { base: 1, slots: VecDeque::new(), len: 0 }
     }
@@ -28,7 +27,7 @@ impl<T> Tickets<T> {
         ticket
     }
 
-    /// Takes the value of a ticket; `None` if it was taken before or never existed.
+    /// Removes and returns the value of a ticket, if it is still there.
     pub(crate) fn take(&mut self, ticket: Ticket) -> Option<T> {
         let slot = usize::try_from(ticket.0.checked_sub(self.base)?).ok()?;
         let value = self.slots.get_mut(slot)?.take()?;
@@ -45,8 +44,7 @@ impl<T> Tickets<T> {
     pub(crate) fn keep_newest(&mut self, len: usize) {
         while self.len > len {
             let oldest = Ticket(self.base);
-            self.take(oldest)
-                .expect("the first slot is never empty: taking gives empty slots at the front back");
+            self.take(oldest).expect("`take` pops empty slots off the front");
         }
     }
 
@@ -62,15 +60,15 @@ mod tests {
     use quorate_replica::input::Ticket;
 
     #[test]
-    fn each_ticket_is_answered_once_and_memory_follows_the_oldest() {
+    fn each_ticket_is_taken_once_and_leading_slots_are_freed() {
         let mut table = Tickets::new();
         let tickets: Vec<Ticket> = (0..5).map(|n| table.insert(n)).collect();
         assert_eq!(table.take(tickets[2]), Some(2));
-        assert_eq!(table.take(tickets[2]), None, "a ticket is answered once");
+        assert_eq!(table.take(tickets[2]), None, "already taken");
         assert_eq!(table.slots.len(), 5);
         assert_eq!(table.take(tickets[0]), Some(0));
         assert_eq!(table.take(tickets[1]), Some(1));
-        assert_eq!(table.slots.len(), 2, "answered slots at the front are given back");
+        assert_eq!(table.slots.len(), 2, "empty slots at the front are freed");
         assert_eq!(table.take(Ticket(0)), None);
         assert_eq!(table.take(Ticket(99)), None);
         assert_eq!(table.len(), 2);

@@ -34,9 +34,12 @@ impl ServerConfig {
     pub fn joined(&mut self) -> Result<Option<u64>, quorate::StartError> {
         if self.joined.is_none() && self.cluster.members.is_empty() {
             // Without `cluster.members`, the node either joined a cluster or bootstrapped one alone.
-            let founded = quorate::founded_alone(&self.node.data_dir, &self.cluster.token)?;
-            let found = quorate::identity_in(&self.node.data_dir)?;
-            self.joined = found.filter(|_| self.cluster.join.is_some() || !founded);
+            let identity = quorate::NodeIdentity::read(&self.node.data_dir)?;
+            self.joined = identity
+                .filter(|identity| {
+                    self.cluster.join.is_some() || !identity.is_sole_founder(&self.cluster.token)
+                })
+                .map(|identity| (identity.node.get(), identity.cluster));
         }
         if let Some((id, _)) = self.joined {
             self.node.id = id;

@@ -103,9 +103,9 @@ impl ServerConfig {
         config.proposal_timeout = timeouts.proposal;
         config.read_timeout = timeouts.read;
         config.max_clock_drift_percent = reads.max_clock_drift_percent;
-        config.reads = match reads.mode {
-            ReadMode::ReadIndex => quorate::Reads::Round,
-            ReadMode::Lease => quorate::Reads::Lease,
+        config.read_mode = match reads.mode {
+            ReadMode::ReadIndex => quorate::ReadMode::ReadIndex,
+            ReadMode::Lease => quorate::ReadMode::Lease,
         };
         config
     }

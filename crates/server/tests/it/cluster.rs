@@ -10,8 +10,8 @@ const INSTANCES: &str = "/v1/machines/lifecycle/instances";
 
 /// The position of the leader in `cluster.servers`, according to the first server. Waits until there is a leader.
 async fn leader(cluster: &Cluster) -> usize {
-    let status = cluster.servers[0].node().wait(|status| status.leader != 0).await.unwrap();
-    usize::try_from(status.leader).unwrap() - 1
+    let status = cluster.servers[0].node().wait(|status| status.leader.is_some()).await.unwrap();
+    usize::try_from(status.leader.unwrap().get()).unwrap() - 1
 }
 
 #[tokio::test]
@@ -220,7 +220,7 @@ async fn members_come_and_go() {
     let listeners = quorate_server::Listeners { peer: Some(socket), api: None };
     cluster.servers.push(quorate_server::Server::start_on(config, listeners).await.unwrap());
     let node = cluster.servers[3].node().clone();
-    node.wait(|status| status.leader != 0 && !status.voter).await.unwrap();
+    node.wait(|status| status.leader.is_some() && !status.voter).await.unwrap();
     assert_eq!(cluster.check_on(3, get(&format!("{INSTANCES}/a"))).await.0, 200, "a learner serves reads");
     for again in 0..2 {
         let (status, told) = cluster.check_on(again, post("/v1/cluster/members/4/promote", "")).await;

@@ -63,7 +63,7 @@ impl Secure {
         })
         .await;
         let node = cluster.servers[0].node();
-        node.wait(|status| status.feature_level >= 1).await.unwrap();
+        node.wait(|status| status.feature_level >= Some(1)).await.unwrap();
         for name in ["root", "ann", "bob"] {
             let (token, grants) = (Some(Hash::of(&[name.as_bytes()])), vec!["operator".parse().unwrap()]);
             let principal = Principal { token, grants, key: None };

@@ -42,9 +42,10 @@ async fn all_end_with(code: &str, all: Vec<(&str, Open)>) {
 async fn three() -> (Cluster, usize) {
     let cluster = Cluster::three().await;
     for server in &cluster.servers {
-        server.node().wait(|status| status.feature_level >= 1).await.unwrap();
+        server.node().wait(|status| status.feature_level >= Some(1)).await.unwrap();
     }
-    let leader = cluster.servers[0].node().wait(|status| status.leader != 0).await.unwrap().leader;
+    let leader =
+        cluster.servers[0].node().wait(|status| status.leader.is_some()).await.unwrap().leader.unwrap().get();
     (cluster, usize::try_from(leader).unwrap() - 1)
 }
 
@@ -71,7 +72,7 @@ async fn a_shutdown_ends_all_requests() {
 async fn a_node_that_stops_ends_all_requests() {
     let secure = Secure::start(|_| ()).await;
     let all = open_all(&secure.connect(Some("ann")).await).await;
-    secure.cluster.servers[0].node().stop_at_once().await;
+    secure.cluster.servers[0].node().shutdown_now().await.unwrap();
     all_end_with("stopping", all).await;
 }
 
@@ -107,9 +108,9 @@ async fn five_seconds_without_a_leader_end_all_requests() {
     let client = H2::plain(&cluster.servers[0]).await;
     let mut all = open_all(&client).await;
     for server in &cluster.servers[1..] {
-        server.node().stop_at_once().await;
+        server.node().shutdown_now().await.unwrap();
     }
-    cluster.servers[0].node().wait(|status| status.leader == 0).await.unwrap();
+    cluster.servers[0].node().wait(|status| status.leader.is_none()).await.unwrap();
     all.push(("transfer", client.post("/v1/cluster/transfer?timeout=1h", "{}")));
     all_end_with("no_leader", all).await;
 }
@@ -121,7 +122,7 @@ async fn an_election_does_not_end_a_watch() {
     let (client, opened) = (H2::plain(follower).await, Instant::now());
     let mut watch = client.get("/v1/watch");
     assert_eq!(watch.status().await, 200);
-    cluster.servers[leader].node().stop_at_once().await;
+    cluster.servers[leader].node().shutdown_now().await.unwrap();
     bounded(async {
         while !matches!(client.post(INSTANCES, r#"{"id":"later"}"#).status().await, 201 | 409) {}
     })

@@ -133,9 +133,9 @@ async fn what_was_answered_is_there_after_a_restart() {
 async fn a_node_that_ends_takes_its_server_along() {
     let cluster = Cluster::one().await;
     let server = &cluster.servers[0];
-    server.node().stop().await;
+    server.node().stop().await.unwrap();
     let cause = server.failed().await;
-    assert_eq!(cause, quorate::NodeError::Stopped);
+    assert!(matches!(cause, quorate::NodeError::Stopped), "{cause}");
     // After its node has stopped, the server must close its listening socket. Wait until connections are refused.
     while tokio::net::TcpStream::connect(server.api_address()).await.is_ok() {
         tokio::task::yield_now().await;

@@ -38,7 +38,7 @@ async fn a_hostile_member_cannot_stop_the_cluster() {
     };
     #[cfg(target_os = "linux")]
     let before_mib = peak_memory_mib(&cluster);
-    let refused = |node| cluster.metric(node, "quorate_peer_messages_refused_total").unwrap();
+    let refused = |node| cluster.metric(node, "quorate_peer_invalid_messages_total").unwrap();
     let (start, duration) = (Instant::now(), Duration::from_secs(seconds));
     let (mut chance, mut sent) = (Chance(seed), 0);
     while start.elapsed() < duration || (0..2).any(|node| refused(node) == 0) {

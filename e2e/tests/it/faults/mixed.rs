@@ -187,7 +187,7 @@ async fn mixed(network: Network) {
             if matches!(undo[0].1, Undo::Replace(_)) {
                 let (status, log) = cluster.wait_exit(first.0).unwrap();
                 assert!(!status.success(), "expected a failure status: {status}");
-                assert!(log.contains("the node stopped: "), "unexpected log:\n{log}");
+                assert!(log.contains("the node stopped because "), "unexpected log:\n{log}");
                 load.progress(SOME_WRITES).await;
             }
         }

@@ -221,7 +221,7 @@ async fn check_fsync_failure(victim: impl Fn(usize) -> usize) {
     println!("node {} ended after {:?}", victim + 1, start.elapsed());
     drop(injector);
     assert!(!status.success(), "expected a failure status: {status}");
-    assert!(log.contains("the disk failed, so the node stopped: cannot sync"), "unexpected log:\n{log}");
+    assert!(log.contains("the node stopped because the disk failed: cannot sync"), "unexpected log:\n{log}");
     let led = |leader| leader != victim;
     cluster.wait_leader((victim + 1) % 3, led).unwrap();
     load.progress(SOME_WRITES).await;

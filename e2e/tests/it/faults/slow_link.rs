@@ -152,7 +152,7 @@ async fn make_state(cluster: &Cluster, count: usize) {
 /// Makes `node` take a snapshot that covers all instances. To trigger the snapshot, fills the log with large proposals that are rejected.
 async fn force_snapshot(cluster: &Cluster, node: usize) {
     let made = metric(cluster, node, "quorate_commit_index");
-    let started = || cluster.log_text(node).unwrap().matches("stood_us=").count() as u64;
+    let started = || cluster.log_text(node).unwrap().matches("pause_us=").count() as u64;
     while metric(cluster, node, "quorate_snapshot_index") < made {
         if started() > metric(cluster, node, "quorate_snapshots_taken_total") {
             tokio::time::sleep(Duration::from_millis(20)).await;
@@ -265,7 +265,7 @@ fn longest_snapshot_pause_us(cluster: &Cluster) -> u64 {
     let logs = (0..cluster.size()).filter_map(|node| cluster.log_text(node).ok());
     let longest = |log: String| -> u64 {
         let value = log
-            .split("stood_us=")
+            .split("pause_us=")
             .skip(1)
             .filter_map(|rest| rest.split(|end: char| !end.is_ascii_digit()).next()?.parse::<u64>().ok());
         value.max().unwrap_or(0)

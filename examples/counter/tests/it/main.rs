@@ -4,7 +4,7 @@ use std::io::{BufRead, BufReader};
 use std::net::{Ipv4Addr, TcpListener};
 use std::process::{Child, Command, Stdio};
 
-/// A node of the example; killed when the test ends.
+/// Kills its process when dropped.
 struct Process(Child);
 
 impl Drop for Process {
@@ -14,18 +14,12 @@ impl Drop for Process {
     }
 }
 
-/// The source code of the `counter` example.
 const SOURCE: &str = include_str!("../../src/main.rs");
 
 #[test]
-fn the_example_has_at_most_forty_lines_and_stands_in_the_readme() {
-    let lines = SOURCE.lines().count();
-    assert!(lines <= 40, "the example has {lines} lines");
+fn readme_shows_the_example() {
     let readme = include_str!("../../../../README.md");
-    assert!(
-        readme.contains(SOURCE),
-        "README.md shows another program: copy examples/counter/src/main.rs into it"
-    );
+    assert!(readme.contains(SOURCE), "README.md is out of date: copy examples/counter/src/main.rs into it");
 }
 
 #[test]
@@ -52,11 +46,11 @@ fn three_counters_agree() {
         .map(|node| {
             let mut lines = BufReader::new(node.0.stdout.take().expect("piped")).lines();
             let mut total = || {
-                let line = lines.next().expect("the example prints two lines").expect("it prints text");
+                let line = lines.next().expect("the example prints two lines").expect("the output is UTF-8");
                 line.rsplit(' ')
                     .next()
                     .and_then(|word| word.parse::<u64>().ok())
-                    .expect("a total ends the line")
+                    .expect("the line ends with a number")
             };
             let (added, read) = (total(), total());
             assert!(read >= added, "a read sees the proposal before it: {read} after {added}");

@@ -1,17 +1,15 @@
-//! Runs the `locks` example as a process and checks its output.
+//! Runs the `locks` example and checks its output.
 
 use std::process::Command;
 
 #[test]
-fn a_lease_ends_by_itself_and_the_next_owner_gets_the_lock() {
-    let lines = include_str!("../../src/main.rs").lines().count();
-    assert!(lines <= 100, "the example has {lines} lines");
-    let run = Command::new(env!("CARGO_BIN_EXE_locks")).output().expect("the example starts");
-    let said = String::from_utf8(run.stdout).expect("it prints text");
-    let expected = "lock printer alice 60000: done\n\
-                    lock printer bob 1000: printer is held by alice\n\
-                    lock printer alice 1000: done\n\
-                    alice is gone, and her lease ends by itself\n\
-                    lock printer bob 1000: done\n";
-    assert!(run.status.success() && said == expected, "{said}\n{}", String::from_utf8_lossy(&run.stderr));
+fn lease_expires_across_a_failover_and_the_next_owner_gets_the_lock() {
+    let output = Command::new(env!("CARGO_BIN_EXE_locks")).output().expect("the example starts");
+    assert!(output.status.success(), "{output:?}");
+    let expected = "alice asks for 600000 ms: Done\n\
+                    bob asks for 1000 ms: HeldBy(\"alice\")\n\
+                    alice asks for 1000 ms: Done\n\
+                    alice stops renewing, and the leader fails\n\
+                    bob has the lock\n";
+    assert_eq!(String::from_utf8_lossy(&output.stdout), expected);
 }

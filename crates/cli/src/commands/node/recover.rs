@@ -6,7 +6,7 @@ use std::os::unix::fs::OpenOptionsExt;
 use std::path::{Path, PathBuf};
 
 use quorate::ClusterId;
-use quorate::recovery::{Found, Loss, Recovered, Survey, Survivor};
+use quorate::recovery::{DataLoss, NodeData, Recovered, Survey, Survivor};
 use quorate_api::meaning::Exit;
 use serde::Serialize;
 
@@ -73,7 +73,7 @@ struct RecoveredJson {
 }
 
 pub(crate) fn run(output: &mut Output, args: &RecoverArgs) -> Result<Exit, CliError> {
-    let survey = Survey::of(&args.dirs, quorate_machine::MAX_FEATURE_LEVEL);
+    let survey = Survey::open(&args.dirs, quorate_machine::MAX_FEATURE_LEVEL);
     let Some(into) = &args.into else { return print_survey(output, &survey, &args.dirs) };
     let named = args.give_up.as_deref().unwrap_or_default();
     let give_up = ClusterId::parse(named).ok_or_else(|| {
@@ -127,9 +127,9 @@ pub(crate) fn show_cluster(
 /// Prints the state of each surviving node's data directory. If these directories can still be recovered into a new cluster, also prints the
 /// `quorate recover` command for that.
 fn print_survey(output: &mut Output, survey: &Survey, dirs: &[PathBuf]) -> Result<Exit, CliError> {
-    let refused = survey.check(None).err().map(|refusal| refusal.to_string());
+    let refused = survey.check().err().map(|refusal| refusal.to_string());
     let best = survey.best();
-    let loss = survey.loss();
+    let loss = survey.data_loss();
     if output.is_table() {
         let rows = survey.survivors().iter().map(|survivor| row(survivor, best)).collect();
         output.table(&["NODE", "TERM", "LAST", "SNAPSHOT", "VOTERS", "DATA", "DIRECTORY"], rows)?;
@@ -139,14 +139,14 @@ fn print_survey(output: &mut Output, survey: &Survey, dirs: &[PathBuf]) -> Resul
             survivors: survey.survivors().iter().map(survivor_json).collect(),
             best: best.map(|best| best.node.get()),
             loss: loss.to_string(),
-            nothing_lost: loss == Loss::Nothing,
+            nothing_lost: loss == DataLoss::None,
             refused: refused.clone(),
         })?;
     }
     if let Some(refused) = refused {
         return Err(CliError::new(Exit::Error, refused));
     }
-    if let Some(mark) = survey.mark() {
+    if let Some(mark) = survey.tombstone() {
         note(&format!(
             "these directories were already recovered: cluster {} was created from {}. If that command was interrupted, it is safe to run it again",
             mark.cluster, mark.founder
@@ -166,15 +166,15 @@ fn print_survey(output: &mut Output, survey: &Survey, dirs: &[PathBuf]) -> Resul
     Ok(Exit::Ok)
 }
 
-fn row(survivor: &Survivor, best: Option<&Found>) -> Vec<String> {
+fn row(survivor: &Survivor, best: Option<&NodeData>) -> Vec<String> {
     let directory = survivor.directory.display().to_string();
-    let Ok(found) = &survivor.found else {
+    let Ok(found) = &survivor.data else {
         let unknown = || String::from("-");
         return vec![unknown(), unknown(), unknown(), unknown(), unknown(), "unusable".to_owned(), directory];
     };
     let data = match found.damage() {
         Some(_) => "damaged",
-        None if found.given_up.is_some() => "given up",
+        None if found.tombstone.is_some() => "given up",
         None if best.is_some_and(|best| best.node == found.node) => "best",
         None => "intact",
     };
@@ -190,7 +190,7 @@ fn row(survivor: &Survivor, best: Option<&Found>) -> Vec<String> {
 }
 
 /// The voters. During a change of the membership: the outgoing and the new voters.
-fn voters(found: &Found) -> String {
+fn voters(found: &NodeData) -> String {
     let list =
         |ids: &mut dyn Iterator<Item = u64>| ids.map(|id| id.to_string()).collect::<Vec<_>>().join(",");
     let membership = &found.membership;
@@ -203,7 +203,7 @@ fn voters(found: &Found) -> String {
 
 fn survivor_json(survivor: &Survivor) -> SurvivorJson {
     let directory = survivor.directory.display().to_string();
-    match &survivor.found {
+    match &survivor.data {
         Ok(found) => {
             let last = found.last();
             SurvivorJson {
@@ -215,7 +215,7 @@ fn survivor_json(survivor: &Survivor) -> SurvivorJson {
                 snapshot: found.snapshot().map(|id| EntryJson { term: id.term.0, index: id.index.0 }),
                 voters: found.membership.voters.iter().map(|node| node.get()).collect(),
                 voters_outgoing: found.membership.voters_outgoing.iter().map(|node| node.get()).collect(),
-                damage: found.damage(),
+                damage: found.damage().map(|damage| damage.to_string()),
             }
         }
         Err(error) => SurvivorJson {

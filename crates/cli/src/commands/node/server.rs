@@ -183,12 +183,12 @@ fn status_line(running: &RunningServer) -> String {
     let status = running.node().status();
     format!(
         "SIGUSR1: node {} is {}, term {}, leader {}, last {}, commit {}, applied {}, snapshot {}, log from {}",
-        status.node,
+        status.node.get(),
         status.role,
         status.term,
         match status.leader {
-            0 => "none".to_owned(),
-            leader => leader.to_string(),
+            None => "none".to_owned(),
+            Some(leader) => leader.get().to_string(),
         },
         status.last_index,
         status.commit_index,

@@ -1,9 +1,11 @@
-//! The two threads for snapshots. One writes snapshots of this node's state. The other serves snapshot transfers: it reads
-//! the chunks of a snapshot that peers request, and stores the chunks that peers send. The threads are separate because
-//! writing a large snapshot takes minutes, and a transfer must not wait that long.
+//! The two snapshot threads. One writes this node's snapshots; the other reads and stores the chunks of
+//! transfers. They are separate because writing a large snapshot takes minutes, and a transfer must not
+//! wait for that.
+
+use std::io;
 
 use bytes::Bytes;
-use quorate_raft::snapshot::SnapshotMeta;
+use quorate_raft::snapshot::{SnapshotId, SnapshotMeta};
 use quorate_raft::types::{EntryId, NodeId};
 use quorate_replica::input::{Chunk, Input};
 use quorate_replica::state_machine::Snapshot;
@@ -12,69 +14,74 @@ use quorate_wal::{
 };
 use tokio::sync::mpsc;
 
-use crate::error::{NodeError, failed};
-use crate::runtime::event::{Mail, report};
+use crate::error::NodeError;
+use crate::runtime::event::{Event, report};
 
-/// A snapshot that is to be written.
-pub(crate) struct WriteJob {
-    pub(crate) meta: SnapshotMeta,
-    pub(crate) write: Snapshot,
+pub(super) struct SnapshotJob {
+    pub(super) meta: SnapshotMeta,
+    pub(super) write: Snapshot,
 }
 
-/// A job for the thread that reads and stores the chunks of a snapshot during a transfer.
 pub(crate) enum ChunkJob {
-    /// Read a chunk of a local snapshot, to send it to a peer.
+    /// Read a chunk of a local snapshot for a peer.
     Read { to: NodeId, last: EntryId, chunk: u64 },
-    /// Store a snapshot chunk that a peer has sent.
+    /// Store a chunk that a peer has sent.
     Store { chunk: u64, bytes: Bytes },
-    /// Remove the partly received snapshot.
+    /// Delete the partially received snapshot.
     Discard,
 }
 
-/// How many snapshots may wait to be written. The replica takes one snapshot at a time.
-pub(crate) const MAX_WRITE_QUEUE_LEN: usize = 1;
-/// How many jobs to read or store a snapshot chunk may be queued. The replica requests only a few chunks at a time.
-pub(crate) const MAX_CHUNK_QUEUE_LEN: usize = 1_024;
-
-/// The thread that writes snapshots of this node's state.
+/// Writes snapshots of this node's state.
 pub(crate) struct SnapshotWorker {
-    pub(crate) disk: RealDisk,
-    pub(crate) options: SnapshotOptions,
-    pub(crate) jobs: mpsc::Receiver<WriteJob>,
-    pub(crate) inbox: mpsc::Sender<Mail>,
+    pub(super) disk: RealDisk,
+    pub(super) options: SnapshotOptions,
+    pub(super) jobs: mpsc::Receiver<SnapshotJob>,
+    pub(super) inbox: mpsc::Sender<Event>,
+}
+
+enum WriteError {
+    /// The log is unaffected, so the node carries on without a new snapshot.
+    Retry(LogError),
+    /// The disk failed, and the node must stop.
+    Fatal(LogError),
+}
+
+impl From<LogError> for WriteError {
+    fn from(error: LogError) -> WriteError {
+        if matches!(error, LogError::Full { .. }) {
+            WriteError::Retry(error)
+        } else {
+            WriteError::Fatal(error)
+        }
+    }
 }
 
 impl SnapshotWorker {
-    /// Runs until the applier thread has ended.
+    /// Runs until the applier has exited.
     pub(crate) fn run(mut self) -> Result<(), NodeError> {
-        while let Some(WriteJob { meta, write }) = self.jobs.blocking_recv() {
+        while let Some(SnapshotJob { meta, write }) = self.jobs.blocking_recv() {
             let last = meta.last;
             let input = match self.write(meta, write) {
                 Ok(name) => {
-                    tracing::info!(last = %last, bytes = name.bytes, "wrote a snapshot");
+                    tracing::info!(%last, bytes = name.bytes, "wrote a snapshot");
                     Input::SnapshotTaken { name }
                 }
-                Err(Unwritten::Fatal(error)) => return Err(failed(error)),
-                Err(Unwritten::Skipped(error)) => {
-                    tracing::warn!(last = %last, %error, "no snapshot was written, retrying later");
+                Err(WriteError::Retry(error)) => {
+                    tracing::warn!(%last, %error, "cannot write a snapshot, will retry");
                     Input::SnapshotFailed
                 }
+                Err(WriteError::Fatal(error)) => return Err(NodeError::storage(error)),
             };
-            report(&self.inbox, Mail::Done(input));
+            report(&self.inbox, input);
         }
         Ok(())
     }
 
-    fn write(
-        &self,
-        meta: SnapshotMeta,
-        write: Snapshot,
-    ) -> Result<quorate_raft::snapshot::SnapshotId, Unwritten> {
+    fn write(&self, meta: SnapshotMeta, write: Snapshot) -> Result<SnapshotId, WriteError> {
         let mut writer = SnapshotWriter::begin(self.disk.clone(), self.options, meta)?;
-        // The error comes from the disk or from the state machine. Either way there is no snapshot, and the log is
-        // unchanged.
+        // The error may come from the disk or from the state machine.
         if let Err(error) = write(&mut writer) {
-            let error = Unwritten::Skipped(writer.failure(error).to_string());
+            let error = WriteError::Retry(writer.failure(error));
             writer.discard()?;
             return Err(error);
         }
@@ -82,110 +89,92 @@ impl SnapshotWorker {
     }
 }
 
-/// Why no snapshot was written.
-enum Unwritten {
-    /// The node continues without a new snapshot.
-    Skipped(String),
-    /// The disk failed, and the node must stop.
-    Fatal(LogError),
-}
-
-impl From<LogError> for Unwritten {
-    fn from(error: LogError) -> Unwritten {
-        if matches!(error, LogError::Full { .. }) {
-            return Unwritten::Skipped(error.to_string());
-        }
-        Unwritten::Fatal(error)
-    }
-}
-
-/// The thread for snapshot transfers: it reads the snapshot chunks that peers request, and stores the chunks that peers send.
+/// Reads the snapshot chunks that peers request, and stores those that they send.
 pub(crate) struct ChunkWorker {
-    pub(crate) disk: RealDisk,
-    pub(crate) options: SnapshotOptions,
-    pub(crate) jobs: mpsc::Receiver<ChunkJob>,
-    pub(crate) inbox: mpsc::Sender<Mail>,
-    pub(crate) arriving: Option<IncomingSnapshot<RealDisk>>,
+    pub(super) disk: RealDisk,
+    pub(super) options: SnapshotOptions,
+    pub(super) jobs: mpsc::Receiver<ChunkJob>,
+    pub(super) inbox: mpsc::Sender<Event>,
+    pub(super) incoming: Option<IncomingSnapshot<RealDisk>>,
 }
 
 impl ChunkWorker {
-    /// Reads and stores snapshot chunks until the node's main loop has ended and closed the job queue.
+    /// Runs until the event loop has exited and the queue is empty.
     pub(crate) fn run(mut self) -> Result<(), NodeError> {
         while let Some(job) = self.jobs.blocking_recv() {
             let input = match job {
                 ChunkJob::Read { to, last, chunk } => {
-                    Some(Input::ChunkRead { to, last, found: self.read(last, chunk)? })
+                    Input::ChunkRead { to, last, found: self.read(last, chunk)? }
                 }
-                ChunkJob::Store { chunk, bytes } => Some(match self.store(chunk, &bytes) {
-                    Ok(input) => input,
-                    Err(error @ LogError::Io { .. }) => return Err(failed(error)),
-                    Err(error @ (LogError::LevelTooNew(_) | LogError::NewerFormat { .. })) => {
-                        return Err(NodeError::TooNew(error.to_string()));
-                    }
-                    Err(error @ LogError::Full { .. }) => {
-                        tracing::warn!(%error, "the disk has no space for a peer's snapshot, retrying later");
-                        // A snapshot chunk may be only partly written. Drop the transfer's state, so that the next attempt reloads it from disk.
-                        self.arriving = None;
-                        Input::ChunkDiskFull
-                    }
-                    Err(error) => {
-                        tracing::warn!(%error, "ignored an invalid chunk of a peer's snapshot");
-                        Input::ChunkInvalid
-                    }
-                }),
+                ChunkJob::Store { chunk, bytes } => {
+                    self.store(chunk, &bytes).or_else(|error| self.on_store_error(error))?
+                }
                 ChunkJob::Discard => {
-                    self.arriving = None;
-                    incoming::remove(&self.disk).map_err(failed)?;
-                    None
+                    self.incoming = None;
+                    incoming::remove(&self.disk).map_err(NodeError::storage)?;
+                    continue;
                 }
             };
-            if let Some(input) = input {
-                report(&self.inbox, Mail::Done(input));
-            }
+            report(&self.inbox, input);
         }
         Ok(())
     }
 
     fn read(&self, last: EntryId, chunk: u64) -> Result<Chunk, NodeError> {
-        let read = SnapshotFile::open(&self.disk, &self.options, last).and_then(|file| {
+        let result = SnapshotFile::open(&self.disk, &self.options, last).and_then(|file| {
             let Some(file) = file else { return Ok(Chunk::Gone) };
             let name = file.name();
             Ok(file.chunk(chunk)?.map_or(Chunk::Gone, |bytes| Chunk::Found { name, chunk, bytes }))
         });
-        match read {
-            Ok(found) => Ok(found),
+        match result {
             Err(error @ LogError::Corrupt { .. }) => {
-                tracing::error!(%error, "a snapshot of this node is damaged, taking a new one");
+                tracing::error!(%error, "a local snapshot is damaged, taking a new one");
                 Ok(Chunk::Damaged)
             }
-            // The requested snapshot file is gone, because a newer snapshot has just replaced it.
-            Err(LogError::Io { source, .. }) if source.kind() == std::io::ErrorKind::NotFound => {
-                Ok(Chunk::Gone)
-            }
-            Err(error) => Err(failed(error)),
+            // A newer snapshot has just replaced the file.
+            Err(LogError::Io { source, .. }) if source.kind() == io::ErrorKind::NotFound => Ok(Chunk::Gone),
+            result => result.map_err(NodeError::storage),
         }
     }
 
     fn store(&mut self, chunk: u64, bytes: &Bytes) -> Result<Input, LogError> {
         if chunk == 0 {
-            let begun = IncomingSnapshot::begin(&self.disk, self.options, bytes)?;
-            let (last, found) = (begun.name().last, begun.next() - 1);
-            tracing::info!(last = %last, bytes = begun.name().bytes, found, "fetches a snapshot");
-            self.arriving = Some(begun);
+            let snapshot = IncomingSnapshot::begin(&self.disk, self.options, bytes)?;
+            let (name, reused_chunks) = (snapshot.name(), snapshot.next() - 1);
+            tracing::info!(last = %name.last, bytes = name.bytes, reused_chunks, "fetching a snapshot");
+            self.incoming = Some(snapshot);
         } else {
-            let Some(arriving) = &mut self.arriving else { return Ok(Input::ChunkInvalid) };
-            if !arriving.take(chunk, bytes)? {
+            let Some(snapshot) = &mut self.incoming else { return Ok(Input::ChunkInvalid) };
+            if !snapshot.take(chunk, bytes)? {
                 return Ok(Input::ChunkInvalid);
             }
         }
-        let arriving = self.arriving.take().expect("a chunk belongs to a snapshot that has begun");
-        let (name, next, chunks) = (arriving.name(), arriving.next(), arriving.chunks());
-        let whole = if next == chunks {
-            Some(arriving.finish()?)
+        let snapshot = self.incoming.take().expect("a transfer is in progress");
+        let (name, next, chunks) = (snapshot.name(), snapshot.next(), snapshot.chunks());
+        let meta = if next == chunks {
+            Some(snapshot.finish()?)
         } else {
-            self.arriving = Some(arriving);
+            self.incoming = Some(snapshot);
             None
         };
-        Ok(Input::ChunkStored { name, next, chunks, meta: whole })
+        Ok(Input::ChunkStored { name, next, chunks, meta })
+    }
+
+    #[expect(clippy::wildcard_enum_match_arm, reason = "any other error is the fault of the chunk")]
+    fn on_store_error(&mut self, error: LogError) -> Result<Input, NodeError> {
+        match error {
+            LogError::Io { .. } => Err(NodeError::storage(error)),
+            LogError::LevelTooNew(_) | LogError::NewerFormat { .. } => Err(NodeError::binary_too_old(error)),
+            LogError::Full { .. } => {
+                tracing::warn!(%error, "no disk space for a peer's snapshot, will retry");
+                // The chunk may be half written, so the next attempt must reload the progress from disk.
+                self.incoming = None;
+                Ok(Input::ChunkDiskFull)
+            }
+            _ => {
+                tracing::warn!(%error, "ignored an invalid chunk of a peer's snapshot");
+                Ok(Input::ChunkInvalid)
+            }
+        }
     }
 }

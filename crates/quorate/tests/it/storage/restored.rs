@@ -3,9 +3,11 @@
 use std::path::Path;
 use std::time::Duration;
 
-use quorate::{Node, NodeError};
+use quorate::{Node, NodeError, NodeId};
 
-use crate::cluster::{Cluster, Words, all_met, bounded, leader};
+use crate::support::{
+    Cluster, Words, all_connected, bounded, failure, leader, n, new_cluster, socket, start, start_all, stop,
+};
 
 fn copy(from: &Path, to: &Path) {
     std::fs::create_dir_all(to).expect("a directory");
@@ -24,32 +26,32 @@ fn copy(from: &Path, to: &Path) {
 /// Prepares three nodes, of which only the first, the leader, has the last 20 writes. The second is stopped, and its directory
 /// is replaced by an older copy. If `running` is set, that copy was taken while the node ran. The third was stopped before
 /// the writes. Returns the cluster, the leader and the three node ids.
-async fn restored(running: bool) -> (Cluster, Node<Words>, [u64; 3]) {
-    let mut cluster = Cluster::new(3);
-    let mut nodes = cluster.start_all().await;
+async fn restored(running: bool) -> (Cluster, Node<Words>, [NodeId; 3]) {
+    let mut cluster = new_cluster(3);
+    let mut nodes = start_all(&mut cluster).await;
     bounded(nodes[0].propose("before".into())).await.expect("a quorum is there");
-    all_met(&nodes).await;
+    all_connected(&nodes).await;
     let first = nodes.remove(leader(&nodes).await);
     let [second, third] = [nodes.remove(0), nodes.remove(0)];
-    let [one, two, three] = [&first, &second, &third].map(|node| node.status().node);
-    let image = cluster.directory(9);
+    let [one, two, three] = [&first, &second, &third].map(|node| node.id());
+    let image = cluster.data_dir(n(9));
     let second = if running {
-        copy(&cluster.directory(two), &image);
+        copy(&cluster.data_dir(two), &image);
         second
     } else {
-        bounded(second.stop()).await;
-        copy(&cluster.directory(two), &image);
-        let second = cluster.start(two).await;
-        all_met(&[first.clone(), second.clone(), third.clone()]).await;
+        stop(&second).await;
+        copy(&cluster.data_dir(two), &image);
+        let second = start(&mut cluster, two).await;
+        all_connected(&[first.clone(), second.clone(), third.clone()]).await;
         second
     };
-    bounded(third.stop()).await;
-    for n in 0..20 {
-        bounded(first.propose(format!("{n}"))).await.expect("two of three nodes are a quorum");
+    stop(&third).await;
+    for number in 0..20 {
+        bounded(first.propose(format!("{number}"))).await.expect("two of three nodes are a quorum");
     }
-    bounded(second.stop()).await;
-    std::fs::remove_dir_all(cluster.directory(two)).expect("the directory is free");
-    std::fs::rename(image, cluster.directory(two)).expect("the image takes its place");
+    stop(&second).await;
+    std::fs::remove_dir_all(cluster.data_dir(two)).expect("the directory is free");
+    std::fs::rename(image, cluster.data_dir(two)).expect("the image takes its place");
     (cluster, first, [one, two, three])
 }
 
@@ -61,12 +63,12 @@ async fn check_all(node: &Node<Words>) {
 /// Checks that the restored node catches up with the leader, and that all writes survive when that leader then stops.
 async fn catches_up(running: bool) {
     let (mut cluster, first, [_, two, three]) = restored(running).await;
-    let second = cluster.start(two).await;
-    bounded(second.wait(|status| status.behind)).await.expect("the node runs");
+    let second = start(&mut cluster, two).await;
+    bounded(second.wait(|status| status.catching_up)).await.expect("the node runs");
     // The node rejoins only through an entry that the other two commit.
-    let third = cluster.start(three).await;
-    bounded(second.wait(|status| !status.behind)).await.expect("the node runs");
-    drop(bounded(first.stop()).await);
+    let third = start(&mut cluster, three).await;
+    bounded(second.wait(|status| !status.catching_up)).await.expect("the node runs");
+    stop(&first).await;
     check_all(&second).await;
     check_all(&third).await;
 }
@@ -86,32 +88,33 @@ async fn a_node_with_a_copy_that_was_taken_while_it_ran_catches_up_and_nothing_i
 #[tokio::test(flavor = "multi_thread")]
 async fn without_the_only_node_that_has_the_writes_nobody_leads() {
     let (mut cluster, first, [one, two, three]) = restored(false).await;
-    bounded(first.stop()).await;
-    let (second, third) = (cluster.start(two).await, cluster.start(three).await);
-    bounded(second.wait(|status| status.behind)).await.expect("the node runs");
-    let leads = tokio::time::timeout(Duration::from_secs(4), third.wait(|status| status.leader > 0)).await;
+    stop(&first).await;
+    let (second, third) = (start(&mut cluster, two).await, start(&mut cluster, three).await);
+    bounded(second.wait(|status| status.catching_up)).await.expect("the node runs");
+    let leads =
+        tokio::time::timeout(Duration::from_secs(4), third.wait(|status| status.leader.is_some())).await;
     assert!(leads.is_err(), "the two lack 20 writes that were acknowledged");
-    let first = cluster.start(one).await;
+    let first = start(&mut cluster, one).await;
     for node in [&first, &second, &third] {
         check_all(node).await;
     }
-    bounded(second.wait(|status| !status.behind)).await.expect("the node runs");
+    bounded(second.wait(|status| !status.catching_up)).await.expect("the node runs");
 }
 
 /// Two nodes run on copies of one data directory. The node that started later continues, and the other stops with `Superseded`.
 #[tokio::test(flavor = "multi_thread")]
 async fn the_older_of_two_processes_on_copies_stops() {
-    let mut cluster = Cluster::new(3);
-    let nodes = cluster.start_all().await;
-    all_met(&nodes).await;
+    let mut cluster = new_cluster(3);
+    let nodes = start_all(&mut cluster).await;
+    all_connected(&nodes).await;
     let follower = (leader(&nodes).await + 1) % 3;
-    let id = nodes[follower].status().node;
-    let image = cluster.directory(9);
-    copy(&cluster.directory(id), &image);
-    let members = cluster.members.clone();
-    let builder = Node::builder(&image).id(id).cluster("tests").peers(members).listen_on(cluster.socket());
+    let id = nodes[follower].id();
+    let image = cluster.data_dir(n(9));
+    copy(&cluster.data_dir(id), &image);
+    let members = cluster.ids().into_iter().map(|id| (id, cluster.peer_address(id)));
+    let builder = Node::builder(&image).id(id).peers(members).listener(socket());
     let newer = builder.start(Words::default()).await.expect("the copy starts");
-    let cause = bounded(nodes[follower].stopped()).await;
+    let cause = failure(&nodes[follower]).await;
     assert!(matches!(cause, NodeError::Superseded { .. }), "{cause}");
     drop(newer);
 }

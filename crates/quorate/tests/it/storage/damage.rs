@@ -4,8 +4,9 @@ use std::path::Path;
 
 use quorate::Node;
 
-use crate::cluster::{Cluster, Words, bounded};
-use crate::snapshots::{propose, small};
+use crate::support::{
+    Words, bounded, n, new_cluster, propose, shutdown, start, start_all, stop, use_small_snapshots, words,
+};
 
 /// Flips a bit in each occurrence of `wanted` in the files of `directory`. Returns the number of occurrences.
 fn damage(directory: &Path, wanted: &[u8]) -> usize {
@@ -47,34 +48,30 @@ fn damage_snapshots(data_dir: &Path) {
 }
 
 async fn repaired(node: &Node<Words>) {
-    bounded(node.wait(|status| status.damaged_entries == 0 && !status.state_lost))
+    bounded(node.wait(|status| status.damaged_entries == 0 && !status.snapshot_lost))
         .await
         .expect("the node runs");
-}
-
-async fn words(node: &Node<Words>) -> Vec<String> {
-    bounded(node.read(|words| words.0.clone())).await.expect("a quorum runs")
 }
 
 /// Each node lost a different entry while all were stopped. They repair each other without a leader, and then elect one.
 #[tokio::test(flavor = "multi_thread")]
 async fn entries_that_each_disk_has_lost_come_back_from_the_others() {
-    let mut cluster = Cluster::new(3);
-    let nodes = cluster.start_all().await;
+    let mut cluster = new_cluster(3);
+    let nodes = start_all(&mut cluster).await;
     propose(&nodes[0], 0, 30).await;
     let told = words(&nodes[0]).await;
     for node in &nodes {
         assert_eq!(words(node).await, told);
     }
     for node in nodes {
-        bounded(node.stop()).await;
+        stop(&node).await;
     }
-    for id in 1..=3 {
-        let word = format!("word {} ", 3 + 7 * id);
+    for id in cluster.ids() {
+        let word = format!("word {} ", 3 + 7 * id.get());
         // A proposal that was retried after an election is in the log twice.
-        assert!(damage(&cluster.directory(id).join("wal"), word.as_bytes()) > 0, "{word}");
+        assert!(damage(&cluster.data_dir(id).join("wal"), word.as_bytes()) > 0, "{word}");
     }
-    let nodes = cluster.start_all().await;
+    let nodes = start_all(&mut cluster).await;
     propose(&nodes[0], 30, 1).await;
     for node in &nodes {
         let after = words(node).await;
@@ -82,16 +79,16 @@ async fn entries_that_each_disk_has_lost_come_back_from_the_others() {
         repaired(node).await;
     }
     for node in nodes {
-        bounded(node.stop()).await;
+        stop(&node).await;
     }
 }
 
 /// A node whose only snapshot is damaged starts without a state and gets a snapshot from the others.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_snapshot_that_a_disk_has_lost_comes_back_from_the_others() {
-    let mut cluster = Cluster::new(3);
-    small(&mut cluster);
-    let mut nodes = cluster.start_all().await;
+    let mut cluster = new_cluster(3);
+    use_small_snapshots(&mut cluster);
+    let mut nodes = start_all(&mut cluster).await;
     let mut proposed = 0;
     while nodes.iter().any(|node| node.status().base_index < 200) {
         propose(&nodes[0], proposed, 200).await;
@@ -99,18 +96,18 @@ async fn a_snapshot_that_a_disk_has_lost_comes_back_from_the_others() {
         assert!(proposed < 20_000, "the log is never compacted");
     }
     for node in nodes.drain(..) {
-        bounded(node.stop_at_once()).await;
+        shutdown(&node).await;
     }
-    damage_snapshots(&cluster.directory(3));
+    damage_snapshots(&cluster.data_dir(n(3)));
     // The node starts first, so that no peer can repair it before the test has seen the damage.
-    let mended = cluster.start(3).await;
-    bounded(mended.wait(|status| status.state_lost)).await.expect("the node runs");
-    nodes.extend([cluster.start(1).await, cluster.start(2).await]);
+    let mended = start(&mut cluster, n(3)).await;
+    bounded(mended.wait(|status| status.snapshot_lost)).await.expect("the node runs");
+    nodes.extend([start(&mut cluster, n(1)).await, start(&mut cluster, n(2)).await]);
     propose(&nodes[0], proposed, 10).await;
     bounded(mended.ready()).await.expect("the node runs");
     assert_eq!(words(&mended).await, words(&nodes[0]).await);
     repaired(&mended).await;
     for node in nodes.into_iter().chain([mended]) {
-        bounded(node.stop()).await;
+        stop(&node).await;
     }
 }

@@ -1,18 +1,12 @@
 //! Nodes of two releases in one cluster, over real sockets. The older release is the same binary with a lower feature level.
 
 use quorate::recovery::Survey;
-use quorate::{Context, Node, NodeError, Snapshot, StateMachine};
+use quorate::{Context, NewMember, Node, NodeError, NodeId, Snapshot, StateMachine};
 
-use crate::cluster::{Cluster, Words, bounded};
-use crate::snapshots::{propose, small};
-
-/// `Config::validate` refuses a `max_wire_version` that this release does not know.
-#[test]
-fn a_version_that_is_not_known_is_no_setting() {
-    let newer = quorate::Config { max_wire_version: u16::MAX, ..quorate::Config::default() };
-    let verdict = newer.validate().expect_err("no such version exists");
-    assert!(verdict.contains("max_wire_version"), "{verdict}");
-}
+use crate::support::{
+    Cluster, Words, bounded, failure, joining, n, new_cluster, propose, socket, start, stop,
+    use_small_snapshots,
+};
 
 /// The state machine `Words` as of the previous release: it understands only feature level 1.
 struct Before(Words);
@@ -36,9 +30,9 @@ impl StateMachine for Before {
 }
 
 /// Waits until each node has this feature level.
-async fn at_level(nodes: &[Node<Words>], level: u64) {
+async fn at_level(nodes: &[Node<Words>], level: u16) {
     for node in nodes {
-        bounded(node.wait(|status| status.feature_level == level)).await.expect("the node runs");
+        bounded(node.wait(|status| status.feature_level == Some(level))).await.expect("the node runs");
     }
 }
 
@@ -47,34 +41,35 @@ async fn at_level(nodes: &[Node<Words>], level: u64) {
 /// R47.
 #[tokio::test(flavor = "multi_thread")]
 async fn the_feature_level_rises_when_every_member_understands_it_and_an_older_binary_stops() {
-    let mut cluster = Cluster::new(3);
-    let first = cluster.start(1).await;
-    let second = cluster.start(2).await;
-    cluster.config.max_feature_level = Some(1);
-    let held = cluster.start(3).await;
+    let mut cluster = new_cluster(3);
+    let first = start(&mut cluster, n(1)).await;
+    let second = start(&mut cluster, n(2)).await;
+    cluster.config_mut().max_feature_level = Some(1);
+    let held = start(&mut cluster, n(3)).await;
     bounded(held.ready()).await.expect("the node runs");
-    for n in 0..20 {
-        bounded(first.propose(format!("{n}"))).await.expect("a quorum runs");
+    for number in 0..20 {
+        bounded(first.propose(format!("{number}"))).await.expect("a quorum runs");
     }
     let nodes = [first, second, held];
     at_level(&nodes, 1).await;
-    let said: Vec<u64> = nodes.iter().map(|node| node.status().max_feature_level).collect();
+    let said: Vec<u16> = nodes.iter().map(|node| node.status().max_feature_level).collect();
     assert_eq!(said, [2, 2, 1]);
     let [first, second, held] = nodes;
-    bounded(held.stop()).await;
+    stop(&held).await;
     drop(held);
-    cluster.config.max_feature_level = None;
-    let third = cluster.start(3).await;
+    cluster.config_mut().max_feature_level = None;
+    let third = start(&mut cluster, n(3)).await;
     at_level(&[first.clone(), second.clone(), third.clone()], 2).await;
-    bounded(third.stop()).await;
+    stop(&third).await;
     drop(third);
-    let older = cluster.builder::<Before>(3).start(Before(Words::default())).await.expect("it starts");
-    let cause = bounded(older.stopped()).await;
-    assert!(matches!(cause, NodeError::TooNew(_)), "{cause}");
+    let older =
+        cluster.builder::<Before>(n(3)).unwrap().start(Before(Words::default())).await.expect("it starts");
+    let cause = failure(&older).await;
+    assert!(matches!(cause, NodeError::BinaryTooOld(_)), "{cause}");
     assert!(cause.to_string().contains("feature level 2"), "{cause}");
     assert!(cause.to_string().contains("start a newer binary"), "{cause}");
     drop(older);
-    let again = cluster.start(3).await;
+    let again = start(&mut cluster, n(3)).await;
     bounded(again.ready()).await.expect("the node runs");
     let all = bounded(again.read(|words| words.0.len())).await.expect("a quorum runs");
     assert_eq!(all, 20);
@@ -83,9 +78,9 @@ async fn the_feature_level_rises_when_every_member_understands_it_and_an_older_b
 
 /// A cluster of one at feature level 2, whose log begins after a snapshot.
 async fn one_at_level_two() -> (Cluster, Node<Words>) {
-    let mut cluster = Cluster::new(1);
-    small(&mut cluster);
-    let node = cluster.start(1).await;
+    let mut cluster = new_cluster(1);
+    use_small_snapshots(&mut cluster);
+    let node = start(&mut cluster, n(1)).await;
     at_level(std::slice::from_ref(&node), 2).await;
     let mut proposed = 0;
     while node.status().base_index == 0 {
@@ -99,20 +94,20 @@ async fn one_at_level_two() -> (Cluster, Node<Words>) {
 #[tokio::test(flavor = "multi_thread")]
 async fn an_older_binary_says_that_the_snapshot_on_its_disk_is_too_new_and_changes_nothing() {
     let (mut cluster, node) = one_at_level_two().await;
-    bounded(node.stop()).await;
+    stop(&node).await;
     drop(node);
-    let started = cluster.builder::<Before>(1).start(Before(Words::default())).await;
+    let started = cluster.builder::<Before>(n(1)).unwrap().start(Before(Words::default())).await;
     let refused = started.map(drop).expect_err("it does not understand its state");
     let said = refused.to_string();
     assert!(said.contains("feature level 2") && said.contains("newer binary"), "{said}");
     assert!(!said.contains("damaged") && !said.contains("replace"), "{said}");
-    let directories = [cluster.directory(1)];
-    let refused = Survey::of(&directories, 1)
-        .check(None)
+    let directories = [cluster.data_dir(n(1))];
+    let refused = Survey::open(&directories, 1)
+        .check()
         .expect_err("nor can a recovery with it use the state")
         .to_string();
     assert!(refused.contains("feature level 2") && refused.contains("newer binary"), "{refused}");
-    let again = cluster.start(1).await;
+    let again = start(&mut cluster, n(1)).await;
     assert!(bounded(again.read(|words| words.0.len())).await.expect("it leads") > 0);
 }
 
@@ -123,7 +118,7 @@ async fn an_older_binary_does_not_fetch_a_snapshot_that_is_too_new() {
     let (id, said) = join_until_stopped(&cluster, &node, Before(Words::default())).await;
     assert!(said.contains("feature level 2") && said.contains("newer binary"), "{said}");
     assert!(said.contains("nothing is wrong with"), "{said}");
-    let left = std::fs::read_dir(cluster.directory(id).join("snapshot")).expect("a directory").count();
+    let left = std::fs::read_dir(cluster.data_dir(id).join("snapshot")).expect("a directory").count();
     assert_eq!(left, 0, "nothing was fetched");
 }
 
@@ -153,9 +148,9 @@ impl StateMachine for Changed {
 #[tokio::test(flavor = "multi_thread")]
 async fn an_error_of_restore_is_no_damage_of_the_disk() {
     let (cluster, node) = one_at_level_two().await;
-    bounded(node.stop()).await;
+    stop(&node).await;
     drop(node);
-    let started = cluster.builder::<Changed>(1).start(Changed).await;
+    let started = cluster.builder::<Changed>(n(1)).unwrap().start(Changed).await;
     let said = started.map(drop).expect_err("it cannot read its state").to_string();
     assert!(said.contains("missing field") && said.contains("StateMachine::restore"), "{said}");
     assert!(!said.contains("damaged") && !said.contains("replace"), "{said}");
@@ -174,15 +169,10 @@ async fn join_until_stopped<S: StateMachine>(
     cluster: &Cluster,
     leader: &Node<Words>,
     machine: S,
-) -> (u64, String) {
-    let socket = cluster.socket();
+) -> (NodeId, String) {
+    let socket = socket();
     let address = socket.local_addr().expect("it is bound").to_string();
-    let id = bounded(leader.add_member(&address, None, false, None)).await.expect("it is added");
-    socket.set_nonblocking(true).expect("a socket that does not block");
-    let builder = Node::builder(cluster.directory(id))
-        .id(id)
-        .joins(leader.cluster_id().expect("the cluster runs"))
-        .listen_on(socket);
-    let joined = builder.config(cluster.config.clone()).start(machine).await.expect("its directory is empty");
-    (id, bounded(joined.stopped()).await.to_string())
+    let id = bounded(leader.add_member(NewMember::learner(address))).await.expect("the node is added");
+    let joined = joining(cluster, leader, id).listener(socket).start(machine).await.expect("the node starts");
+    (id, failure(&joined).await.to_string())
 }

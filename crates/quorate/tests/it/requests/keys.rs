@@ -6,7 +6,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use quorate::{Context, Proposal, ProposeError, RequestId, Snapshot, StateMachine, WasApplied};
 
-use crate::cluster::{Cluster, bounded};
+use crate::support::{bounded, n, new_cluster};
 
 /// A state machine that counts commands. Each command sets the length of its reply, so a few large replies can fill the table of idempotency keys.
 struct Talkative(u64);
@@ -34,16 +34,16 @@ impl StateMachine for Talkative {
 }
 
 fn keyed(key: &str, reply_bytes: u64, age: Duration) -> Proposal<u64> {
-    let request_id = Some(RequestId::Key(Bytes::copy_from_slice(key.as_bytes())));
-    Proposal { request_id, age, ..Proposal::new(reply_bytes) }
+    let request_id = RequestId::Key(Bytes::copy_from_slice(key.as_bytes()));
+    Proposal::new(reply_bytes).with_request_id(request_id).with_age(age)
 }
 
 /// A client retries a request whose answer was evicted from the table of idempotency keys. The request must not be applied again. The error must
 /// report an unknown outcome, because "not accepted" would make the client resend the request with a new key. Known bugs Q02, Q03.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_request_whose_answer_was_evicted_is_not_applied_again() {
-    let cluster = Cluster::new(0);
-    let node = cluster.builder(1).start(Talkative(0)).await.expect("the node starts");
+    let cluster = new_cluster(1);
+    let node = cluster.builder(n(1)).unwrap().start(Talkative(0)).await.expect("the node starts");
     let first = bounded(node.propose_with(keyed("first", 1, Duration::ZERO))).await.expect("it leads alone");
     assert_eq!(first.reply.len(), 1);
     // Fill the table of keys, which holds 128 MiB, so that the first key is evicted.

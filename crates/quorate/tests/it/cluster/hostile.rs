@@ -4,41 +4,41 @@
 //! `QUORATE_HOSTILE_SECONDS` sets the duration of the attack (default: 3). `QUORATE_HOSTILE_SEED` sets the random seed.
 
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
-use quorate::{Node, NodeId};
+use quorate::{NewMember, Node, NodeId};
 use quorate_raft::types::GroupId;
 use quorate_replica::wire;
 use quorate_replica::wire::PeerMessage;
 use quorate_transport::{Frame, Listener};
 use tokio::sync::mpsc;
 
-use crate::attacker::{Chance, Hostile, processor_ticks, setting, shown_to, stolen};
-use crate::cluster::{BOUND, Cluster, Words, all_met, bounded};
-use crate::members::{join, settled};
+use crate::support::attacker::{Chance, Hostile, processor_ticks, setting, shown_to, stolen};
+use crate::support::{
+    BOUND, Words, addresses, all_connected, bounded, join, n, new_cluster, settled, start, start_all, stop,
+};
 
 /// Regression test: a single hostile message could stop every node, or make elections impossible for ever.
 #[tokio::test(flavor = "multi_thread")]
 async fn no_message_of_a_hostile_member_stops_the_others() {
     let (seconds, seed) = (setting("QUORATE_HOSTILE_SECONDS", 3), setting("QUORATE_HOSTILE_SEED", 1));
-    let mut cluster = Cluster::new(3);
-    let mut nodes = cluster.start_all().await;
-    all_met(&nodes).await;
+    let mut cluster = new_cluster(3);
+    let mut nodes = start_all(&mut cluster).await;
+    all_connected(&nodes).await;
     for number in 0..200 {
         bounded(nodes[0].propose(format!("{number}"))).await.expect("all run");
     }
-    nodes.pop().expect("there are three").stop().await;
-    let mut hostile = Hostile::new(&cluster.members, stolen(&cluster.directory(3)));
+    stop(&nodes.pop().expect("there are three")).await;
+    let mut hostile = Hostile::new(&addresses(&cluster), stolen(&cluster.data_dir(n(3))));
     let look = |id: NodeId| {
-        let node = nodes.iter().find(|node| node.status().node == id.get()).expect("it runs");
+        let node = nodes.iter().find(|node| node.id() == id).expect("it runs");
         (node.status().term, node.status().last_index)
     };
     let mut chance = Chance(seed);
     let mut sent = 0;
     let begun = Instant::now();
-    let refused = |node: &Node<Words>| node.metrics().messages_refused.load(Ordering::Relaxed);
+    let refused = |node: &Node<Words>| node.metrics().invalid_messages;
     while begun.elapsed() < Duration::from_secs(seconds) || nodes.iter().any(|node| refused(node) == 0) {
         assert!(begun.elapsed() < Duration::from_secs(seconds) + BOUND, "invalid messages are not counted");
         sent += hostile.speak(look, &mut chance, Instant::now() + Duration::from_millis(500)).await;
@@ -56,9 +56,9 @@ async fn no_message_of_a_hostile_member_stops_the_others() {
     assert!((0..200).all(|number| words[number] == number.to_string()), "what was acknowledged is there");
     // The directories are intact: each node starts again.
     for node in nodes {
-        node.stop().await;
+        stop(&node).await;
     }
-    let nodes = [cluster.start(1).await, cluster.start(2).await];
+    let nodes = [start(&mut cluster, n(1)).await, start(&mut cluster, n(2)).await];
     bounded(nodes[0].propose("again".into())).await.expect("two of three nodes are a quorum");
 }
 
@@ -68,13 +68,13 @@ async fn no_message_of_a_hostile_member_stops_the_others() {
 /// also vote as node 2, and form a quorum alone.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_member_cannot_pass_as_another_one() {
-    let mut cluster = Cluster::new(3);
-    let mut nodes = cluster.start_all().await;
-    all_met(&nodes).await;
-    nodes.remove(1).stop().await;
-    let second = stolen(&cluster.directory(2));
+    let mut cluster = new_cluster(3);
+    let mut nodes = start_all(&mut cluster).await;
+    all_connected(&nodes).await;
+    stop(&nodes.remove(1)).await;
+    let second = stolen(&cluster.data_dir(n(2)));
     let known_to_third = shown_to(second.incarnation, NodeId::new(3));
-    let hostile = Hostile::showing(&cluster.members, second, move |_| known_to_third);
+    let hostile = Hostile::showing(&addresses(&cluster), second, move |_| known_to_third);
     let (to, links) = &hostile.links[0];
     assert_eq!(to.get(), 1);
     let refusal = bounded(async {
@@ -96,8 +96,8 @@ async fn a_member_cannot_pass_as_another_one() {
 async fn what_peers_send_is_decoded_beside_the_loop() {
     // No other test has a node with this id, so the names of the threads are unique.
     let dir = tempfile::tempdir().expect("a temporary directory");
-    let builder = Node::builder(dir.path()).id(77).cluster("threads");
-    let node = builder.peers([(77, "127.0.0.1:0")]).start(Words::default()).await.expect("it starts");
+    let builder = Node::builder(dir.path()).id(n(77)).cluster_token("threads");
+    let node = builder.peers([(n(77), "127.0.0.1:0")]).start(Words::default()).await.expect("it starts");
     bounded(node.ready()).await.expect("it runs");
     let (cluster, group) = (node.cluster_id().unwrap(), GroupId::default());
     let identity = quorate_transport::Identity { cluster, group, node: NodeId::new(78), incarnation: 7 };
@@ -121,21 +121,21 @@ async fn what_peers_send_is_decoded_beside_the_loop() {
 /// and refused the real node for ever (Q07).
 #[tokio::test(flavor = "multi_thread")]
 async fn a_node_joins_although_somebody_has_used_its_id() {
-    let mut cluster = Cluster::new(3);
-    let nodes = cluster.start_all().await;
+    let mut cluster = new_cluster(3);
+    let nodes = start_all(&mut cluster).await;
     let identity = quorate_transport::Identity {
         cluster: nodes[0].cluster_id().unwrap(),
         group: GroupId::default(),
         node: NodeId::new(4),
         incarnation: 7,
     };
-    let mut stranger = Hostile::new(&cluster.members, identity);
+    let mut stranger = Hostile::new(&addresses(&cluster), identity);
     for _ in 0..6 {
         // Wait for the attacker's six connections: two to each of the three nodes.
         bounded(stranger.inbox.recv()).await.expect("it connects");
     }
-    let fourth = join(&mut cluster, &nodes, true, None).await;
-    assert_eq!(fourth.status().node, 4);
+    let fourth = join(&cluster, &nodes[0], NewMember::voter).await;
+    assert_eq!(fourth.id(), n(4));
     settled(&fourth, 4, true).await;
     stranger.end().await;
     assert_eq!(bounded(fourth.propose("from four".into())).await, Ok(1));
@@ -145,16 +145,16 @@ async fn a_node_joins_although_somebody_has_used_its_id() {
 /// and refused the real node 4 for ever (Q07).
 #[tokio::test(flavor = "multi_thread")]
 async fn a_node_joins_although_a_stranger_gave_a_false_address_for_its_id() {
-    let mut cluster = Cluster::new(3);
-    let nodes = cluster.start_all().await;
+    let mut cluster = new_cluster(3);
+    let nodes = start_all(&mut cluster).await;
     let identity = |id| quorate_transport::Identity {
         cluster: nodes[0].cluster_id().unwrap(),
         group: GroupId::default(),
         node: NodeId::new(id),
         incarnation: 7,
     };
-    let stranger = Hostile::new(&cluster.members, identity(9));
-    let impostor = Hostile::new(&cluster.members, identity(4));
+    let stranger = Hostile::new(&addresses(&cluster), identity(9));
+    let impostor = Hostile::new(&addresses(&cluster), identity(4));
     let listener = Listener::bind("127.0.0.1:0").await.expect("a free port");
     let (inbox, _received) = mpsc::channel(1_000);
     let listener = listener.serve(
@@ -175,8 +175,8 @@ async fn a_node_joins_although_a_stranger_gave_a_false_address_for_its_id() {
         }
     })
     .await;
-    let fourth = join(&mut cluster, &nodes, true, None).await;
-    assert_eq!(fourth.status().node, 4);
+    let fourth = join(&cluster, &nodes[0], NewMember::voter).await;
+    assert_eq!(fourth.id(), n(4));
     settled(&fourth, 4, true).await;
     assert_eq!(bounded(fourth.propose("from four".into())).await, Ok(1));
     stranger.end().await;

@@ -9,24 +9,24 @@ use quorate::{
     StateMachine, WasApplied,
 };
 
-use crate::cluster::{BOUND, Cluster, Words, all_met, bounded};
+use crate::support::{BOUND, Words, all_connected, bounded, failure, n, new_cluster, start, start_all, stop};
 
 /// A panic in the state machine stops the node, and all waiting callers receive an error. Known bugs R66 and T38.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_panic_in_apply_stops_the_node_with_the_cause_and_no_caller_waits_for_ever() {
-    let mut cluster = Cluster::new(1);
-    let node = cluster.start(1).await;
+    let mut cluster = new_cluster(1);
+    let node = start(&mut cluster, n(1)).await;
     bounded(node.ready()).await.expect("the node runs");
-    let waiting: Vec<_> = (0..100).map(|n| (node.clone(), n)).collect();
+    let waiting: Vec<_> = (0..100).map(|number| (node.clone(), number)).collect();
     let failed = bounded(node.propose("panic now".into())).await.expect_err("apply panicked");
     assert_eq!(failed.applied(), WasApplied::Unknown, "{failed}");
-    for (node, n) in waiting {
-        let after = bounded(node.propose(format!("{n}"))).await.expect_err("the node is going down");
+    for (node, number) in waiting {
+        let after = bounded(node.propose(format!("{number}"))).await.expect_err("the node is going down");
         assert!(matches!(after, ProposeError::Stopped { .. }), "{after}");
     }
-    let cause = bounded(node.stopped()).await;
+    let cause = failure(&node).await;
     assert!(
-        matches!(&cause, NodeError::Panicked { part: "applier", message } if message.contains("told to panic")),
+        matches!(&cause, NodeError::Panicked { component: "applier", message } if message.contains("told to panic")),
         "{cause}"
     );
     assert!(bounded(node.read(|words| words.0.len())).await.is_err());
@@ -35,30 +35,33 @@ async fn a_panic_in_apply_stops_the_node_with_the_cause_and_no_caller_waits_for_
 /// A node whose state differs from the others must stop.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_node_whose_state_differs_from_that_of_a_quorum_stops_and_says_so() {
-    let mut cluster = Cluster::new(3);
+    let mut cluster = new_cluster(3);
     let ghost = Words(vec!["what no other node has".to_string()]);
-    let odd = cluster.try_start_with(3, ghost).await.expect("the node starts");
-    let sound = [cluster.start(1).await, cluster.start(2).await];
+    let odd = cluster.builder(n(3)).unwrap().start(ghost).await.expect("the node starts");
+    let sound = [start(&mut cluster, n(1)).await, start(&mut cluster, n(2)).await];
     // Node 3 started with a different state than the other nodes. After 100 entries, the nodes have compared their state hashes. Until that
     // comparison, node 3 may be the leader, and callers may see its state.
-    for n in 0..100 {
-        bounded(sound[0].propose(format!("{n}"))).await.expect("two of three nodes are a quorum");
+    for number in 0..100 {
+        bounded(sound[0].propose(format!("{number}"))).await.expect("two of three nodes are a quorum");
     }
-    let cause = bounded(odd.stopped()).await;
+    let cause = failure(&odd).await;
     let NodeError::Diverged { index, peers } = &cause else { panic!("another cause: {cause}") };
-    assert_eq!((*index, peers.as_slice()), (64, &[1, 2][..]), "{cause}");
+    assert_eq!((index.0, peers.as_slice()), (64, &[n(1), n(2)][..]), "{cause}");
     bounded(sound[1].propose("the others go on".into())).await.expect("two of three nodes are a quorum");
     assert_eq!(bounded(sound[0].read(|words| words.0.len())).await, Ok(101));
     // A supervisor restarts the node. It must not serve its state again, but it may start over.
-    assert!(matches!(cluster.try_start(3).await, Err(StartError::Data { source: LogError::Diverged, .. })));
-    std::fs::remove_dir_all(cluster.directory(3)).expect("the directory is free");
-    assert_eq!(bounded(cluster.start(3).await.read(|words| words.0.len())).await, Ok(101));
+    assert!(matches!(
+        cluster.start_node(n(3)).await,
+        Err(StartError::Data { source: LogError::Diverged, .. })
+    ));
+    std::fs::remove_dir_all(cluster.data_dir(n(3))).expect("the directory is free");
+    assert_eq!(bounded(start(&mut cluster, n(3)).await.read(|words| words.0.len())).await, Ok(101));
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_panic_in_a_read_is_the_callers_own() {
-    let mut cluster = Cluster::new(1);
-    let node = cluster.start(1).await;
+    let mut cluster = new_cluster(1);
+    let node = start(&mut cluster, n(1)).await;
     let reader = node.clone();
     let read = tokio::spawn(async move { reader.read(|_: &Words| panic!("the caller's own")).await });
     assert!(bounded(read).await.expect_err("the panic goes on in the caller").is_panic());
@@ -67,18 +70,21 @@ async fn a_panic_in_a_read_is_the_callers_own() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_directory_belongs_to_one_process_one_node_and_one_cluster() {
-    let mut cluster = Cluster::new(1);
-    let node = cluster.start_all().await.remove(0);
+    let mut cluster = new_cluster(1);
+    let node = start_all(&mut cluster).await.remove(0);
     let check = async |id: u64, token: &str| {
-        let builder = Node::builder(cluster.directory(1)).id(id).cluster(token).peers([(id, "127.0.0.1:0")]);
+        let builder = Node::builder(cluster.data_dir(n(1)))
+            .id(n(id))
+            .cluster_token(token)
+            .peers([(n(id), "127.0.0.1:0")]);
         match builder.start(Words::default()).await {
             Ok(_) => panic!("the directory is not free for node {id} of {token}"),
             Err(StartError::Data { source, .. }) => source,
             Err(other) => panic!("another error: {other}"),
         }
     };
-    assert!(matches!(check(1, "tests").await, LogError::InUse));
-    bounded(node.stop()).await;
+    assert!(matches!(check(1, "quorate").await, LogError::InUse));
+    stop(&node).await;
     assert!(matches!(check(1, "others").await, LogError::TokenMismatch { .. }));
 }
 
@@ -86,19 +92,19 @@ async fn a_directory_belongs_to_one_process_one_node_and_one_cluster() {
 /// the node that had the data (Q22).
 #[tokio::test(flavor = "multi_thread")]
 async fn wiped_nodes_form_no_new_cluster_while_a_member_has_the_data() {
-    let mut cluster = Cluster::new(3);
-    let mut nodes = cluster.start_all().await;
+    let mut cluster = new_cluster(3);
+    let mut nodes = start_all(&mut cluster).await;
     bounded(nodes[0].propose("kept".into())).await.expect("a quorum is there");
-    all_met(&nodes).await;
+    all_connected(&nodes).await;
     let mut wiped = Vec::new();
-    for id in [3, 2] {
-        bounded(nodes.pop().expect("three nodes").stop()).await;
-        std::fs::remove_dir_all(cluster.directory(id)).expect("the directory is free");
-        wiped.push(cluster.start(id).await);
+    for id in [n(3), n(2)] {
+        stop(&nodes.pop().expect("three nodes")).await;
+        std::fs::remove_dir_all(cluster.data_dir(id)).expect("the directory is free");
+        wiped.push(start(&mut cluster, id).await);
     }
     for node in &wiped {
-        let status = bounded(node.wait(|status| status.behind)).await.expect("the node runs");
-        assert_eq!(status.leader, 0);
+        let status = bounded(node.wait(|status| status.catching_up)).await.expect("the node runs");
+        assert_eq!(status.leader, None);
     }
     assert!(bounded(wiped[0].read(|words| words.0.len())).await.is_err(), "no empty state is served");
 }
@@ -107,16 +113,15 @@ async fn wiped_nodes_form_no_new_cluster_while_a_member_has_the_data() {
 async fn settings_that_make_no_sense_are_named() {
     let dir = tempfile::tempdir().expect("a temporary directory");
     let check = async |id: u64, members: Vec<(u64, &str)>, wanted: &str| match Node::builder(dir.path())
-        .id(id)
-        .peers(members)
+        .id(n(id))
+        .peers(members.into_iter().map(|(id, address)| (n(id), address)))
         .start(Words::default())
         .await
     {
-        Err(StartError::Config(what)) => assert!(what.contains(wanted), "{what}"),
+        Err(StartError::Config(error)) => assert!(error.to_string().contains(wanted), "{error}"),
         Err(other) => panic!("another error: {other}"),
         Ok(_) => panic!("it started without {wanted}"),
     };
-    check(0, vec![(1, "127.0.0.1:0")], "from 1").await;
     check(2, vec![(1, "127.0.0.1:0")], "not among the members").await;
     check(1, vec![(1, "127.0.0.1:0"), (1, "127.0.0.1:0")], "two members").await;
 }
@@ -127,7 +132,7 @@ async fn a_port_in_use_and_a_directory_that_cannot_be_made_are_told_apart() {
     let address = taken.local_addr().expect("bound").to_string();
     let dir = tempfile::tempdir().expect("a temporary directory");
     let in_use =
-        Node::builder(dir.path().join("a")).peers([(1, address.clone())]).start(Words::default()).await;
+        Node::builder(dir.path().join("a")).peers([(n(1), address.clone())]).start(Words::default()).await;
     match in_use {
         Err(error @ StartError::Listen { .. }) => assert!(error.to_string().contains(&address), "{error}"),
         Err(other) => panic!("another error: {other}"),
@@ -142,8 +147,8 @@ async fn a_port_in_use_and_a_directory_that_cannot_be_made_are_told_apart() {
 /// Reads share the applier's queue with committed entries. When slow reads pile up, new reads are refused, so that the entries still fit.
 #[tokio::test(flavor = "multi_thread")]
 async fn more_slow_reads_than_a_node_takes_are_refused_and_do_not_stop_it() {
-    let mut cluster = Cluster::new(1);
-    let node = cluster.start(1).await;
+    let mut cluster = new_cluster(1);
+    let node = start(&mut cluster, n(1)).await;
     assert_eq!(bounded(node.propose("first".into())).await, Ok(1));
     let (release, released) = std::sync::mpsc::channel::<()>();
     let slow = node.clone();
@@ -238,8 +243,8 @@ fn entry_to_skip(cause: &NodeError) -> String {
 /// Regression test: one command that panicked in `apply` stopped all nodes at every start, and only a new binary helped (Q20).
 #[tokio::test(flavor = "multi_thread")]
 async fn nodes_that_panic_in_apply_get_past_the_entry_when_all_of_them_skip_it() {
-    let mut cluster = Cluster::new(3);
-    let nodes = cluster.start_all().await;
+    let mut cluster = new_cluster(3);
+    let nodes = start_all(&mut cluster).await;
     bounded(nodes[0].propose("before".into())).await.expect("the cluster serves");
     let mut proposal = quorate::Proposal::new("panic now".to_string());
     proposal.request_id = Some(quorate::RequestId::Key(Bytes::from_static(b"one key")));
@@ -253,10 +258,10 @@ async fn nodes_that_panic_in_apply_get_past_the_entry_when_all_of_them_skip_it()
             cause = nodes[2].stopped() => cause,
         }
     });
-    let name = entry_to_skip(&cause.await);
+    let name = entry_to_skip(&cause.await.expect_err("apply panicked"));
     // Stop all nodes explicitly. After the leader panics, the other nodes may still be running, because they may not know that the entry is committed.
     for node in &nodes {
-        bounded(node.stop()).await;
+        let _ = bounded(node.stop()).await;
     }
     bounded(waits).await.expect("the task runs").expect_err("the command was not applied");
     drop(nodes);
@@ -264,14 +269,14 @@ async fn nodes_that_panic_in_apply_get_past_the_entry_when_all_of_them_skip_it()
     // Tell all nodes to skip the entry whose command panics. The argument of `skip_entry` includes a checksum, and node 1 gets a wrong checksum. So
     // node 1 does not skip the entry, and panics again.
     let (id, _) = name.rsplit_once(':').expect("a checksum is part of the name");
-    let wrong = cluster.builder(1).skip_entry(format!("{id}:0")).start(Words::default()).await;
+    let wrong = cluster.builder(n(1)).unwrap().skip_entry(format!("{id}:0")).start(Words::default()).await;
     let wrong = wrong.expect("it starts");
     let nodes = [
         wrong,
-        cluster.builder(2).skip_entry(&name).start(Words::default()).await.expect("it starts"),
-        cluster.builder(3).skip_entry(&name).start(Words::default()).await.expect("it starts"),
+        cluster.builder(n(2)).unwrap().skip_entry(&name).start(Words::default()).await.expect("it starts"),
+        cluster.builder(n(3)).unwrap().skip_entry(&name).start(Words::default()).await.expect("it starts"),
     ];
-    assert_eq!(entry_to_skip(&bounded(nodes[0].stopped()).await), name);
+    assert_eq!(entry_to_skip(&failure(&nodes[0]).await), name);
     let repeated = bounded(nodes[1].propose_with(again)).await.expect_err("it is never applied");
     assert_eq!(repeated.applied(), WasApplied::No, "{repeated}");
     assert_eq!(bounded(nodes[2].propose("after".into())).await, Ok(2));

@@ -1,17 +1,13 @@
 //! Proposals and reads on a healthy cluster and across the loss of its leader.
 
-use quorate::{Node, Proposal, ProposeError, ReadError, RequestId, StepKind};
+use quorate::{Proposal, ProposeError, ReadError, RequestId, StepKind};
 
-use crate::cluster::{Cluster, Words, all_met, bounded, leader};
-
-async fn words(node: &Node<Words>) -> Vec<String> {
-    bounded(node.read(|words| words.0.clone())).await.expect("a quorum is there")
-}
+use crate::support::{BOUND, all_connected, bounded, leader, n, new_cluster, start, start_all, stop, words};
 
 #[tokio::test(flavor = "multi_thread")]
 async fn any_node_takes_proposals_and_every_node_reads_what_was_answered() {
-    let mut cluster = Cluster::new(3);
-    let nodes = cluster.start_all().await;
+    let mut cluster = new_cluster(3);
+    let nodes = start_all(&mut cluster).await;
     for (count, node) in (1_u64..).zip(&nodes) {
         let reply = bounded(node.propose(format!("from {count}"))).await.expect("a quorum is there");
         assert_eq!(reply, count);
@@ -27,19 +23,19 @@ async fn any_node_takes_proposals_and_every_node_reads_what_was_answered() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn what_was_answered_survives_the_leader_and_a_restart_of_all() {
-    let mut cluster = Cluster::new(3);
-    let mut nodes = cluster.start_all().await;
+    let mut cluster = new_cluster(3);
+    let mut nodes = start_all(&mut cluster).await;
     bounded(nodes[0].propose("first".into())).await.expect("a quorum is there");
     let gone = leader(&nodes).await;
-    let gone_id = nodes[gone].status().node;
-    bounded(nodes.remove(gone).stop()).await;
+    let gone_id = nodes[gone].id();
+    stop(&nodes.remove(gone)).await;
     assert_eq!(bounded(nodes[0].propose("second".into())).await.expect("two of three remain"), 2);
-    nodes.push(cluster.start(gone_id).await);
+    nodes.push(start(&mut cluster, gone_id).await);
     assert_eq!(words(&nodes[2]).await, ["first", "second"], "the node that was away has both");
     for node in nodes.drain(..) {
-        bounded(node.stop()).await;
+        stop(&node).await;
     }
-    let nodes = cluster.start_all().await;
+    let nodes = start_all(&mut cluster).await;
     for node in &nodes {
         assert_eq!(words(node).await, ["first", "second"]);
     }
@@ -47,21 +43,21 @@ async fn what_was_answered_survives_the_leader_and_a_restart_of_all() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_single_node_is_a_cluster_and_keeps_its_data() {
-    let mut cluster = Cluster::new(1);
-    let node = cluster.start(1).await;
+    let mut cluster = new_cluster(1);
+    let node = start(&mut cluster, n(1)).await;
     assert_eq!(bounded(node.propose("alone".into())).await, Ok(1));
-    bounded(node.stop()).await;
-    let node = cluster.start(1).await;
+    stop(&node).await;
+    let node = start(&mut cluster, n(1)).await;
     assert_eq!(words(&node).await, ["alone"]);
 }
 
 /// Regression test: the replica ignored the configured `max_command_bytes` and kept its own default of 1 MiB.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_command_may_be_as_large_as_the_configuration_says() {
-    let mut cluster = Cluster::new(1);
-    cluster.config.max_command_bytes = 2 << 20;
-    cluster.config.segment_bytes = 8 << 20;
-    let node = cluster.start(1).await;
+    let mut cluster = new_cluster(1);
+    cluster.config_mut().max_command_bytes = 2 << 20;
+    cluster.config_mut().segment_bytes = 8 << 20;
+    let node = start(&mut cluster, n(1)).await;
     assert_eq!(bounded(node.propose("x".repeat(3 << 19))).await, Ok(1));
     let (bytes, max_bytes) = (3 << 20, 2 << 20);
     assert_eq!(
@@ -73,10 +69,10 @@ async fn a_command_may_be_as_large_as_the_configuration_says() {
 /// While the inbox is at its byte limit, new proposals are refused at once. Refused proposals do not count against the limit.
 #[tokio::test(flavor = "multi_thread")]
 async fn an_inbox_full_of_bytes_refuses_at_once_and_forgets_nothing_that_it_took() {
-    let mut cluster = Cluster::new(1);
-    cluster.config.max_command_bytes = 1 << 20;
-    cluster.config.max_inbox_bytes = 2 << 20;
-    let node = cluster.start(1).await;
+    let mut cluster = new_cluster(1);
+    cluster.config_mut().max_command_bytes = 1 << 20;
+    cluster.config_mut().max_inbox_bytes = 2 << 20;
+    let node = start(&mut cluster, n(1)).await;
     let callers: Vec<_> = (0..64)
         .map(|_| {
             let node = node.clone();
@@ -99,17 +95,15 @@ async fn an_inbox_full_of_bytes_refuses_at_once_and_forgets_nothing_that_it_took
 
 #[tokio::test(flavor = "multi_thread")]
 async fn the_same_request_id_gets_the_first_answer_also_after_a_leader_change_and_a_restart() {
-    let mut cluster = Cluster::new(3);
-    let mut nodes = cluster.start_all().await;
+    let mut cluster = new_cluster(3);
+    let mut nodes = start_all(&mut cluster).await;
     bounded(nodes[0].open_session(7)).await.expect("a quorum is there");
-    let request = |word: &str| Proposal {
-        request_id: Some(RequestId::Session { session: 7, sequence: 1, acknowledged: 0 }),
-        ..Proposal::new(word.to_string())
-    };
+    let id = RequestId::Session { session: 7, sequence: 1, acknowledged: 0 };
+    let request = |word: &str| Proposal::new(word.to_string()).with_request_id(id.clone());
     let first = bounded(nodes[0].propose_with(request("once"))).await.expect("a quorum is there").reply;
     let gone = leader(&nodes).await;
-    let gone_id = nodes[gone].status().node;
-    bounded(nodes.remove(gone).stop()).await;
+    let gone_id = nodes[gone].id();
+    stop(&nodes.remove(gone)).await;
     for node in &nodes {
         let again = bounded(node.propose_with(request("once"))).await.expect("two of three remain").reply;
         assert_eq!(again, first);
@@ -120,19 +114,19 @@ async fn the_same_request_id_gets_the_first_answer_also_after_a_leader_change_an
             "the same id with another command is refused"
         );
     }
-    let back = cluster.start(gone_id).await;
+    let back = start(&mut cluster, gone_id).await;
     assert_eq!(bounded(back.propose_with(request("once"))).await.expect("all are there").reply, first);
     assert_eq!(words(&back).await, ["once"]);
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn explain_names_each_step_of_a_forwarded_proposal() {
-    let mut cluster = Cluster::new(3);
-    let nodes = cluster.start_all().await;
+    let mut cluster = new_cluster(3);
+    let nodes = start_all(&mut cluster).await;
     // A follower may have become the leader meanwhile: then the test asks another node.
     let steps = loop {
         let (led, term) = (leader(&nodes).await, nodes[0].status().term);
-        let proposal = Proposal { explain: true, ..Proposal::new("explained".to_string()) };
+        let proposal = Proposal::new("explained".to_string()).explained();
         let told = bounded(nodes[(led + 1) % 3].propose_with(proposal)).await.expect("a quorum is there");
         if leader(&nodes).await == led && nodes[0].status().term == term {
             break told.steps.expect("steps were asked for");
@@ -150,8 +144,8 @@ async fn explain_names_each_step_of_a_forwarded_proposal() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_command_above_the_limit_is_refused_before_anything_happens() {
-    let mut cluster = Cluster::new(1);
-    let node = cluster.start(1).await;
+    let mut cluster = new_cluster(1);
+    let node = start(&mut cluster, n(1)).await;
     bounded(node.ready()).await.expect("the node runs");
     let limit = 1 << 20;
     let refused = bounded(node.propose("x".repeat(limit + 1))).await;
@@ -161,12 +155,12 @@ async fn a_command_above_the_limit_is_refused_before_anything_happens() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_thousand_proposals_in_flight_are_each_applied_once() {
-    let mut cluster = Cluster::new(3);
-    let nodes = cluster.start_all().await;
+    let mut cluster = new_cluster(3);
+    let nodes = start_all(&mut cluster).await;
     let tasks: Vec<_> = (0..1000)
-        .map(|n| {
-            let node = nodes[n % 3].clone();
-            tokio::spawn(async move { node.propose(format!("{n}")).await })
+        .map(|number| {
+            let node = nodes[number % 3].clone();
+            tokio::spawn(async move { node.propose(format!("{number}")).await })
         })
         .collect();
     for task in tasks {
@@ -180,16 +174,16 @@ async fn a_thousand_proposals_in_flight_are_each_applied_once() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn cluster_status_tells_what_was_reached_and_why_the_rest_was_not() {
-    let mut cluster = Cluster::new(3);
-    let mut nodes = cluster.start_all().await;
-    all_met(&nodes).await;
-    let all = bounded(nodes[0].cluster_status(crate::cluster::BOUND)).await;
+    let mut cluster = new_cluster(3);
+    let mut nodes = start_all(&mut cluster).await;
+    all_connected(&nodes).await;
+    let all = bounded(nodes[0].cluster_status(BOUND)).await;
     assert_eq!(all.iter().filter(|member| member.status.is_ok()).count(), 3, "{all:?}");
-    bounded(nodes.pop().expect("three nodes").stop()).await;
-    bounded(nodes[0].wait(|status| status.peers.iter().any(|peer| peer.node == 3 && !peer.connected)))
+    stop(&nodes.pop().expect("three nodes")).await;
+    bounded(nodes[0].wait(|status| status.peers.iter().any(|peer| peer.node == n(3) && !peer.connected)))
         .await
         .expect("the node runs");
-    let partial = bounded(nodes[0].cluster_status(crate::cluster::BOUND)).await;
+    let partial = bounded(nodes[0].cluster_status(BOUND)).await;
     let reached: Vec<bool> = partial.iter().map(|member| member.status.is_ok()).collect();
     assert_eq!(reached, [true, true, false], "{partial:?}");
 }
@@ -197,26 +191,26 @@ async fn cluster_status_tells_what_was_reached_and_why_the_rest_was_not() {
 /// A stale read needs no leader and no quorum. It also returns the last applied entry, and how long ago the node heard from a leader.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_stale_read_answers_alone_and_says_how_old_it_may_be() {
-    let mut cluster = Cluster::new(3);
-    let nodes = cluster.start_all().await;
-    for n in 0..3 {
-        bounded(nodes[0].propose(format!("{n}"))).await.expect("three nodes are a quorum");
+    let mut cluster = new_cluster(3);
+    let nodes = start_all(&mut cluster).await;
+    for number in 0..3 {
+        bounded(nodes[0].propose(format!("{number}"))).await.expect("three nodes are a quorum");
     }
     let leads = leader(&nodes).await;
     bounded(nodes[leads].read(|_| ())).await.expect("it has applied all by now");
     let seen = bounded(nodes[leads].read_stale(|words| words.0.len())).await.expect("the node runs");
     assert!(seen.value == 3 && seen.applied.index.0 >= 5, "{seen:?}");
-    assert!(seen.contact.is_some() && seen.timestamp_ms > 0, "{seen:?}");
+    assert!(seen.last_contact.is_some() && seen.timestamp_ms > 0, "{seen:?}");
     let alone = nodes[(leads + 1) % 3].clone();
     bounded(alone.read(|words| words.0.len())).await.expect("it has applied all by now");
     for node in &nodes {
-        if node.status().node != alone.status().node {
-            bounded(node.stop()).await;
+        if node.id() != alone.id() {
+            stop(&node).await;
         }
     }
-    bounded(alone.wait(|status| status.leader == 0)).await.expect("the node runs");
+    bounded(alone.wait(|status| status.leader.is_none())).await.expect("the node runs");
     let seen = bounded(alone.read_stale(|words| words.0.len())).await.expect("the node runs");
-    assert_eq!((seen.value, seen.contact), (3, None));
-    bounded(alone.stop()).await;
+    assert_eq!((seen.value, seen.last_contact), (3, None));
+    stop(&alone).await;
     assert_eq!(bounded(alone.read_stale(|words| words.0.len())).await, Err(ReadError::Stopped));
 }

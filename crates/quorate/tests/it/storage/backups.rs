@@ -6,7 +6,7 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
-use quorate::recovery::restore;
+use quorate::recovery::{RestoreOptions, restore};
 use quorate::{Backup, BackupError, Config, Context, Level, Node, Snapshot, StateMachine, Term};
 use quorate_raft::entry::{Entry, Membership, Payload};
 use quorate_raft::types::{ClusterId, EntryId, GroupId, NodeId};
@@ -16,11 +16,12 @@ use quorate_replica::session::SessionLimits;
 use quorate_wal::disk::Disk;
 use quorate_wal::{RealDisk, SnapshotOptions, SnapshotWriter};
 
-use crate::cluster::{Cluster, Words, bounded};
-use crate::snapshots::{propose, small};
+use crate::support::{
+    Words, bounded, n, new_cluster, propose, shutdown, start, start_all, stop, use_small_snapshots,
+};
 
 fn save(backup: Backup, path: &Path) -> io::Result<()> {
-    let (mut file, bytes) = (File::create(path)?, backup.bytes());
+    let (mut file, bytes) = (File::create(path)?, backup.size());
     for part in backup {
         file.write_all(&part?)?;
     }
@@ -31,20 +32,23 @@ fn save(backup: Backup, path: &Path) -> io::Result<()> {
 /// Starts the only node of a cluster that was made from this backup.
 async fn restored<S: StateMachine>(backup: &Path, machine: S) -> (Node<S>, tempfile::TempDir) {
     let dir = tempfile::tempdir().expect("a directory");
-    let new = restore(backup, &dir.path().join("new"), None, 2).expect("the backup is whole");
+    let mut options = RestoreOptions::default();
+    options.max_feature_level = 2;
+    let new = restore(backup, dir.path().join("new"), &options).expect("the backup is whole");
     // A single node has no competitors, so a short election timeout does no harm.
-    let (election_timeout, heartbeat) = (Duration::from_millis(50), Duration::from_millis(10));
-    let config = Config { election_timeout, heartbeat, ..Config::default() };
-    let builder = Node::builder(&new.directory).id(new.node.get()).cluster(new.token).config(config);
-    let node = builder.peers([(new.node.get(), "127.0.0.1:0")]).start(machine).await.expect("it starts");
+    let mut config = Config::default();
+    config.election_timeout = Duration::from_millis(50);
+    config.heartbeat = Duration::from_millis(10);
+    let builder = Node::builder(&new.directory).id(new.node).cluster_token(new.token).config(config);
+    let node = builder.peers([(new.node, "127.0.0.1:0")]).start(machine).await.expect("it starts");
     (node, dir)
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_backup_from_any_node_holds_what_was_acknowledged_before() {
-    let mut cluster = Cluster::new(3);
-    small(&mut cluster);
-    let nodes = cluster.start_all().await;
+    let mut cluster = new_cluster(3);
+    use_small_snapshots(&mut cluster);
+    let nodes = start_all(&mut cluster).await;
     let dir = tempfile::tempdir().expect("a directory");
     let path = dir.path().join("backup");
     let mut written = 0;
@@ -52,16 +56,16 @@ async fn a_backup_from_any_node_holds_what_was_acknowledged_before() {
         propose(&nodes[0], written, 70).await;
         written += 70;
         let backup = bounded(node.backup()).await.expect("a quorum runs");
-        assert_eq!(bounded(node.backup()).await.map(drop), Err(BackupError::UnderWay));
+        assert!(matches!(bounded(node.backup()).await, Err(BackupError::InProgress)));
         // Write enough to make the node take a newer snapshot. The open backup must still be able to read its older snapshot.
         propose(&nodes[0], written, 200).await;
         save(backup, &path).expect("the snapshot is whole");
         let (new, _dir) = restored(&path, Words::default()).await;
         let words = bounded(new.read(|words: &Words| words.0.clone())).await.expect("it leads");
-        let held = |n: &usize| words.iter().any(|word| word.starts_with(&format!("word {n} ")));
+        let held = |number: &usize| words.iter().any(|word| word.starts_with(&format!("word {number} ")));
         assert_eq!((0..written).filter(held).count(), written);
         assert_eq!(bounded(new.propose("after".into())).await, Ok(words.len() as u64 + 1));
-        bounded(new.stop()).await;
+        stop(&new).await;
         written += 200;
     }
     // Without new writes, a second backup uses the same snapshot.
@@ -69,7 +73,7 @@ async fn a_backup_from_any_node_holds_what_was_acknowledged_before() {
     let (first, second) = (last_entry().await, last_entry().await);
     assert!(second == first || second.term > first.term, "only an election adds entries: {first}, {second}");
     for node in &nodes {
-        bounded(node.stop_at_once()).await;
+        shutdown(&node).await;
     }
 }
 
@@ -86,15 +90,15 @@ fn flip_last_byte(directory: &Path) {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_damaged_snapshot_makes_no_backup_and_is_replaced() {
-    let mut cluster = Cluster::new(1);
-    let node = cluster.start(1).await;
+    let mut cluster = new_cluster(1);
+    let node = start(&mut cluster, n(1)).await;
     bounded(node.propose("one".into())).await.expect("the node leads");
     let dir = tempfile::tempdir().expect("a directory");
     let path = dir.path().join("backup");
     let backup = async || save(bounded(node.backup()).await.expect("the header is intact"), &path);
     let error = loop {
         backup().await.expect("the snapshot is intact");
-        flip_last_byte(&cluster.directory(1).join("snapshot"));
+        flip_last_byte(&cluster.data_dir(n(1)).join("snapshot"));
         // This backup usually fails on the damaged snapshot. But if the log has grown since the previous backup, the node takes a new snapshot and
         // the backup succeeds. The loop then tries again.
         if let Err(error) = backup().await {
@@ -105,8 +109,8 @@ async fn a_damaged_snapshot_makes_no_backup_and_is_replaced() {
     while backup().await.is_err() {}
     let (new, _dir) = restored(&path, Words::default()).await;
     assert_eq!(bounded(new.read(|words: &Words| words.0.clone())).await, Ok(vec!["one".to_owned()]));
-    bounded(new.stop()).await;
-    bounded(node.stop()).await;
+    stop(&new).await;
+    stop(&node).await;
 }
 
 /// A state machine with one timer. It records when the timer fired.
@@ -182,5 +186,5 @@ async fn a_timer_that_became_due_since_the_backup_fires_at_once() {
     });
     let fired = fired.await;
     assert!(fired.len() == 1 && fired[0] > DUE_MS, "{fired:?}");
-    bounded(node.stop()).await;
+    stop(&node).await;
 }

@@ -1,8 +1,10 @@
 //! Nodes with empty data directories: the first start of a cluster, and members that return without their disks (ADR 37).
 
-use quorate::{LogError, Node, NodeStatus, StartError};
+use quorate::{LogError, NewMember, Node, NodeStatus, StartError};
 
-use crate::cluster::{Cluster, Words, all_met, bounded};
+use crate::support::{
+    Cluster, Words, all_connected, bounded, n, new_cluster, shutdown, socket, start, start_all, words,
+};
 
 async fn until(node: &Node<Words>, wanted: impl FnMut(&NodeStatus) -> bool) {
     bounded(node.wait(wanted)).await.expect("the node runs");
@@ -11,23 +13,21 @@ async fn until(node: &Node<Words>, wanted: impl FnMut(&NodeStatus) -> bool) {
 /// Waits until the node reports a problem with `peer` that contains `words`.
 async fn until_told(node: &Node<Words>, peer: u64, words: &str) {
     until(node, |status| {
-        status.peers.iter().any(|known| known.node == peer && known.last_error.contains(words))
+        status.peers.iter().any(|known| {
+            known.node == n(peer) && known.last_error.as_ref().is_some_and(|error| error.contains(words))
+        })
     })
     .await;
 }
 
 async fn rejoined(node: &Node<Words>) {
-    until(node, |status| !status.bootstrapping && !status.behind && status.leader != 0).await;
-}
-
-async fn words(node: &Node<Words>) -> Vec<String> {
-    bounded(node.read(|words| words.0.clone())).await.expect("a quorum runs")
+    until(node, |status| !status.bootstrapping && !status.catching_up && status.leader.is_some()).await;
 }
 
 /// Starts all nodes, commits the word "kept", and waits until every node has applied it.
 async fn with_a_word(cluster: &mut Cluster) -> Vec<Node<Words>> {
-    let nodes = cluster.start_all().await;
-    all_met(&nodes).await;
+    let nodes = start_all(cluster).await;
+    all_connected(&nodes).await;
     bounded(nodes[0].propose("kept".to_owned())).await.expect("a quorum runs");
     for node in &nodes {
         assert_eq!(words(node).await, ["kept"]);
@@ -36,24 +36,26 @@ async fn with_a_word(cluster: &mut Cluster) -> Vec<Node<Words>> {
 }
 
 async fn wipe(cluster: &Cluster, node: &Node<Words>) {
-    node.stop_at_once().await;
-    std::fs::remove_dir_all(cluster.directory(node.status().node)).expect("the directory is free");
+    shutdown(&node).await;
+    std::fs::remove_dir_all(cluster.data_dir(node.id())).expect("the directory is free");
 }
 
 /// Two of three initial members used to form a cluster. After one of them lost its disk, it formed a second one with the third. Known bug Q31.
 #[tokio::test]
 async fn a_cluster_forms_only_when_all_initial_members_run() {
-    let mut cluster = Cluster::new(3);
-    let (one, two) = (cluster.start(1).await, cluster.start(2).await);
+    let mut cluster = new_cluster(3);
+    // Node 3 has a socket, but does not run yet.
+    let _unstarted = cluster.builder::<Words>(n(3)).unwrap();
+    let (one, two) = (start(&mut cluster, n(1)).await, start(&mut cluster, n(2)).await);
     until_told(&one, 2, "the peer is up").await;
     until_told(&one, 3, "waiting for the handshake").await;
     assert!(one.status().bootstrapping && one.cluster_id().is_none());
     assert_eq!(one.read_stale(|words| words.0.len()).await.unwrap().value, 0);
-    let mut early = two.begin(quorate::Proposal::new("early".to_owned()), None).unwrap();
+    let early = two.submit(quorate::Proposal::new("early".to_owned())).unwrap();
     // A crash during the bootstrap needs no operator.
-    one.stop_at_once().await;
-    let (one, three) = (cluster.start(1).await, cluster.start(3).await);
-    assert_eq!(bounded(early.answer()).await.unwrap().reply, 1);
+    shutdown(&one).await;
+    let (one, three) = (start(&mut cluster, n(1)).await, start(&mut cluster, n(3)).await);
+    assert_eq!(bounded(early).await.unwrap().reply, 1);
     assert_eq!([words(&one).await, words(&three).await], [["early"], ["early"]]);
     assert!(one.cluster_id() == two.cluster_id() && one.cluster_id() == three.cluster_id());
 }
@@ -61,12 +63,12 @@ async fn a_cluster_forms_only_when_all_initial_members_run() {
 #[tokio::test]
 async fn each_member_in_turn_loses_its_disk_and_rejoins_by_itself() {
     for size in [2, 3] {
-        let mut cluster = Cluster::new(size);
+        let mut cluster = new_cluster(size);
         let mut nodes = with_a_word(&mut cluster).await;
         let id = nodes[0].cluster_id();
-        for (number, node) in (1..).zip(&mut nodes) {
+        for (number, node) in cluster.ids().into_iter().zip(&mut nodes) {
             wipe(&cluster, node).await;
-            *node = cluster.start(number).await;
+            *node = start(&mut cluster, number).await;
             rejoined(node).await;
             assert_eq!((node.cluster_id(), words(node).await), (id, vec!["kept".to_owned()]));
         }
@@ -76,55 +78,56 @@ async fn each_member_in_turn_loses_its_disk_and_rejoins_by_itself() {
 /// The volumes of two nodes fail to mount. The cluster must wait, and must accept the volumes when they are back.
 #[tokio::test]
 async fn two_empty_members_wait_and_their_old_directories_may_return() {
-    let mut cluster = Cluster::new(3);
+    let mut cluster = new_cluster(3);
     let mut nodes = with_a_word(&mut cluster).await;
     for node in &nodes {
-        node.stop_at_once().await;
+        shutdown(&node).await;
     }
-    let aside = |cluster: &Cluster, id| cluster.directory(id).with_extension("aside");
-    for id in [1, 2] {
-        std::fs::rename(cluster.directory(id), aside(&cluster, id)).unwrap();
+    let aside = |cluster: &Cluster, id| cluster.data_dir(id).with_extension("aside");
+    for id in [n(1), n(2)] {
+        std::fs::rename(cluster.data_dir(id), aside(&cluster, id)).unwrap();
     }
-    for (id, node) in (1..).zip(&mut nodes) {
-        *node = cluster.start(id).await;
+    for (id, node) in cluster.ids().into_iter().zip(&mut nodes) {
+        *node = start(&mut cluster, id).await;
     }
-    all_met(&nodes).await;
-    for (id, node) in (1..).zip(&mut nodes[..2]) {
-        until(node, |status| status.behind).await;
-        assert_eq!(node.status().leader, 0);
+    all_connected(&nodes).await;
+    for (id, node) in cluster.ids().into_iter().zip(&mut nodes[..2]) {
+        until(node, |status| status.catching_up).await;
+        assert_eq!(node.status().leader, None);
         wipe(&cluster, node).await;
-        std::fs::rename(aside(&cluster, id), cluster.directory(id)).unwrap();
+        std::fs::rename(aside(&cluster, id), cluster.data_dir(id)).unwrap();
     }
-    let (one, _two) = (cluster.start(1).await, cluster.start(2).await);
+    let (one, _two) = (start(&mut cluster, n(1)).await, start(&mut cluster, n(2)).await);
     assert_eq!(words(&one).await, ["kept"]);
 }
 
 /// The old directory has forgotten everything that its successor promised.
 #[tokio::test]
 async fn a_directory_whose_successor_has_rejoined_is_refused() {
-    let mut cluster = Cluster::new(3);
+    let mut cluster = new_cluster(3);
     let nodes = with_a_word(&mut cluster).await;
-    nodes[2].stop_at_once().await;
-    let aside = cluster.directory(3).with_extension("aside");
-    std::fs::rename(cluster.directory(3), &aside).unwrap();
-    let peers_len = |id| std::fs::metadata(cluster.directory(id).join("PEERS")).unwrap().len();
-    let before = peers_len(1);
-    let successor = cluster.start(3).await;
+    shutdown(&nodes[2]).await;
+    let aside = cluster.data_dir(n(3)).with_extension("aside");
+    std::fs::rename(cluster.data_dir(n(3)), &aside).unwrap();
+    let peers_len = |id| std::fs::metadata(cluster.data_dir(id).join("PEERS")).unwrap().len();
+    let before = peers_len(n(1));
+    let successor = start(&mut cluster, n(3)).await;
     rejoined(&successor).await;
-    until(&nodes[0], |_| std::fs::metadata(cluster.directory(1).join("PEERS")).unwrap().len() > before).await;
+    until(&nodes[0], |_| std::fs::metadata(cluster.data_dir(n(1)).join("PEERS")).unwrap().len() > before)
+        .await;
     wipe(&cluster, &successor).await;
-    std::fs::rename(aside, cluster.directory(3)).unwrap();
-    until_told(&cluster.start(3).await, 1, "newer data directory").await;
+    std::fs::rename(aside, cluster.data_dir(n(3))).unwrap();
+    until_told(&start(&mut cluster, n(3)).await, 1, "newer data directory").await;
 }
 
 #[tokio::test]
 async fn empty_directories_form_a_new_cluster_with_a_new_identity() {
-    let mut cluster = Cluster::new(3);
+    let mut cluster = new_cluster(3);
     let nodes = with_a_word(&mut cluster).await;
     for node in &nodes {
         wipe(&cluster, node).await;
     }
-    let fresh = cluster.start_all().await;
+    let fresh = start_all(&mut cluster).await;
     assert!(words(&fresh[0]).await.is_empty());
     assert_ne!(fresh[0].cluster_id(), nodes[0].cluster_id());
 }
@@ -132,22 +135,21 @@ async fn empty_directories_form_a_new_cluster_with_a_new_identity() {
 /// Its settings name no other node, so only the calls of the members that joined can keep the founder from starting over.
 #[tokio::test]
 async fn the_only_founder_of_a_cluster_that_has_grown_rejoins_it() {
-    let mut cluster = Cluster::new(1);
+    let mut cluster = new_cluster(1);
     let founder = with_a_word(&mut cluster).await.remove(0);
-    let socket = cluster.socket();
-    let id = bounded(founder.add_member(socket.local_addr().unwrap().to_string(), None, true, None))
-        .await
-        .unwrap();
+    let socket = socket();
+    let member = NewMember::voter(socket.local_addr().unwrap().to_string());
+    let id = bounded(founder.add_member(member)).await.unwrap();
     let builder =
-        Node::builder(cluster.directory(id)).id(id).joins(founder.cluster_id().unwrap()).listen_on(socket);
-    let joined = builder.config(cluster.config.clone()).start(Words::default()).await.unwrap();
-    until(&joined, |status| status.voter && !status.behind).await;
+        Node::builder(cluster.data_dir(id)).id(id).join(founder.cluster_id().unwrap()).listener(socket);
+    let joined = builder.config(cluster.config().clone()).start(Words::default()).await.unwrap();
+    until(&joined, |status| status.voter && !status.catching_up).await;
     // The second commit follows the end of the joint membership.
     for word in ["two", "three"] {
         bounded(joined.propose(word.to_owned())).await.unwrap();
     }
     wipe(&cluster, &founder).await;
-    let returned = cluster.start(1).await;
+    let returned = start(&mut cluster, n(1)).await;
     rejoined(&returned).await;
     assert_eq!(returned.cluster_id(), joined.cluster_id());
     assert_eq!(words(&returned).await, ["kept", "two", "three"]);
@@ -155,11 +157,11 @@ async fn the_only_founder_of_a_cluster_that_has_grown_rejoins_it() {
 
 #[tokio::test]
 async fn another_token_is_named_as_the_problem() {
-    let mut cluster = Cluster::new(2);
+    let mut cluster = new_cluster(2);
     let nodes = with_a_word(&mut cluster).await;
-    nodes[1].stop_at_once().await;
-    let start = || cluster.builder::<Words>(2).cluster("other").start(Words::default());
+    shutdown(&nodes[1]).await;
+    let start = || cluster.builder::<Words>(n(2)).unwrap().cluster_token("other").start(Words::default());
     assert!(matches!(start().await, Err(StartError::Data { source: LogError::TokenMismatch { .. }, .. })));
-    std::fs::remove_dir_all(cluster.directory(2)).unwrap();
+    std::fs::remove_dir_all(cluster.data_dir(n(2))).unwrap();
     until_told(&start().await.unwrap(), 1, "a different cluster token").await;
 }

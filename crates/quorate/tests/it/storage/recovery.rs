@@ -11,7 +11,7 @@ use quorate_raft::entry::HardState;
 use quorate_raft::types::WriteNumber;
 use quorate_wal::{DataDir, Log, LogOptions, RealDisk, WriteRequest};
 
-use crate::cluster::{Cluster, Words, bounded};
+use crate::support::{Words, bounded, n, new_cluster, shutdown, start_all};
 
 /// The state of the directories after each step of a recovery, in order.
 #[derive(Copy, Clone, PartialEq, Eq, PartialOrd, Ord, Debug)]
@@ -30,24 +30,24 @@ enum Step {
 
 /// Runs a cluster of four nodes, then stops it. Returns copies of two data directories (too few for a quorum) and the cluster's settings.
 async fn survivors(dir: &Path) -> (Vec<PathBuf>, Config) {
-    let mut cluster = Cluster::new(4);
-    let nodes = cluster.start_all().await;
-    for n in 0..10 {
-        bounded(nodes[0].propose(format!("word {n}"))).await.expect("a quorum runs");
+    let mut cluster = new_cluster(4);
+    let nodes = start_all(&mut cluster).await;
+    for number in 0..10 {
+        bounded(nodes[0].propose(format!("word {number}"))).await.expect("a quorum runs");
     }
     let all = nodes[0].status().last_index;
     for node in &nodes {
         bounded(node.wait(|status| status.persisted_index >= all)).await.expect("the node runs");
     }
     for node in nodes {
-        bounded(node.stop_at_once()).await;
+        shutdown(&node).await;
     }
-    let copied = |id: u64| {
-        let to = dir.join(format!("n{id}"));
-        copy(&cluster.directory(id), &to);
+    let copied = |id| {
+        let to = dir.join(format!("{id}"));
+        copy(&cluster.data_dir(id), &to);
         to
     };
-    (vec![copied(1), copied(2)], cluster.config.clone())
+    (vec![copied(n(1)), copied(n(2))], cluster.config().clone())
 }
 
 fn copy(from: &Path, to: &Path) {
@@ -89,20 +89,19 @@ fn take_back(to: Step, old: &[PathBuf], into: &Path, beside: &Path) {
 }
 
 fn recover(old: &[PathBuf], into: &Path, give_up: ClusterId) -> Result<Recovered, RecoveryError> {
-    Survey::of(old, 2).recover(into, give_up)
+    Survey::open(old, 2).recover(into, give_up)
 }
 
 /// Checks that the new cluster holds all acknowledged writes of the old cluster, and accepts new writes.
 async fn serves(recovered: &Recovered, config: Config) {
     let builder =
-        Node::builder(&recovered.directory).id(recovered.node.get()).cluster(recovered.token.clone());
-    let node =
-        builder.config(config).peers([(recovered.node.get(), "127.0.0.1:0")]).start(Words::default()).await;
+        Node::builder(&recovered.directory).id(recovered.node).cluster_token(recovered.token.clone());
+    let node = builder.config(config).peers([(recovered.node, "127.0.0.1:0")]).start(Words::default()).await;
     let node = node.expect("it starts");
     assert_eq!(bounded(node.propose("after".into())).await, Ok(11));
     let words = bounded(node.read(|words: &Words| words.0.clone())).await.expect("it leads");
     assert_eq!(words[..2], ["word 0", "word 1"]);
-    bounded(node.stop_at_once()).await;
+    shutdown(&node).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -118,7 +117,7 @@ async fn a_recovery_that_is_interrupted_is_finished_by_the_same_call() {
         let (into, beside) = (dir.path().join("new"), dir.path().join("new.unfinished"));
         let mut before = BTreeMap::new();
         old.iter().for_each(|directory| contents(directory, &mut before));
-        let give_up = Survey::of(&old, 2).best().expect("both are whole").cluster;
+        let give_up = Survey::open(&old, 2).best().expect("both are whole").cluster;
         let first = recover(&old, &into, give_up).expect("no quorum is left");
         take_back(step, &old, &into, &beside);
 
@@ -126,23 +125,25 @@ async fn a_recovery_that_is_interrupted_is_finished_by_the_same_call() {
         // second recovery into another destination is refused too.
         let is_decided = step >= Step::MarkedOne;
         if is_decided {
-            let refused =
-                Node::builder(&old[0]).id(1).cluster("tests").peers((1..=4).map(|id| (id, "127.0.0.1:0")));
+            let refused = Node::builder(&old[0]).peers((1..=4).map(|id| (n(id), "127.0.0.1:0")));
             let refused = refused.start(Words::default()).await.map(drop);
             assert!(
                 matches!(refused, Err(StartError::Data { source: LogError::Tombstoned { .. }, .. })),
                 "{step:?}: {refused:?}"
             );
             let elsewhere = recover(&old, &dir.path().join("other"), give_up);
-            assert!(matches!(elsewhere, Err(RecoveryError::Taken { .. })), "{step:?}: {elsewhere:?}");
+            assert!(
+                matches!(elsewhere, Err(RecoveryError::InvalidDestination { .. })),
+                "{step:?}: {elsewhere:?}"
+            );
         }
         let again = recover(&old, &into, give_up).unwrap_or_else(|error| panic!("{step:?}: {error}"));
         assert_eq!(again.cluster == first.cluster, is_decided, "{step:?}");
         assert_eq!(again.token == first.token, is_decided, "{step:?}");
         assert!(into.is_dir() && !beside.exists(), "{step:?}: the new directory has its name");
-        for (directory, survivor) in old.iter().zip(Survey::of(&old, 2).survivors()) {
-            let found = survivor.found.as_ref().expect("it can be read");
-            let mark = found.given_up.as_ref().map(|mark| mark.cluster);
+        for (directory, survivor) in old.iter().zip(Survey::open(&old, 2).survivors()) {
+            let found = survivor.data.as_ref().expect("it can be read");
+            let mark = found.tombstone.as_ref().map(|mark| mark.cluster);
             assert_eq!(mark, Some(again.cluster), "{step:?}: {} is marked", directory.display());
         }
         let mut after = BTreeMap::new();
@@ -161,16 +162,16 @@ async fn a_recovery_that_has_marked_nobody_can_still_be_left() {
     let origin = tempfile::tempdir().expect("a directory");
     let (old, _) = survivors(origin.path()).await;
     let (into, beside) = (origin.path().join("new"), origin.path().join("new.unfinished"));
-    let give_up = Survey::of(&old, 2).best().expect("both are whole").cluster;
+    let give_up = Survey::open(&old, 2).best().expect("both are whole").cluster;
     recover(&old, &into, give_up).expect("no quorum is left");
     take_back(Step::Written, &old, &into, &beside);
-    let node = Node::builder(&old[0]).id(1).cluster("tests").peers((1..=4).map(|id| (id, "127.0.0.1:0")));
+    let node = Node::builder(&old[0]).peers((1..=4).map(|id| (n(id), "127.0.0.1:0")));
     let node = node.start(Words::default()).await.expect("it is a node of the old cluster still");
-    bounded(node.stop_at_once()).await;
+    shutdown(&node).await;
     // A recovery does not remove its temporary directory if the directory holds unknown files.
     fs::write(beside.join("notes"), "mine").expect("a file");
     let refused = recover(&old, &into, give_up).map(drop);
-    assert!(matches!(refused, Err(RecoveryError::Taken { .. })), "{refused:?}");
+    assert!(matches!(refused, Err(RecoveryError::InvalidDestination { .. })), "{refused:?}");
     assert!(beside.join("NODE").exists() && beside.join("notes").exists(), "nothing was removed");
 }
 
@@ -180,8 +181,8 @@ async fn a_recovery_that_has_marked_nobody_can_still_be_left() {
 async fn the_term_of_a_new_cluster_follows_its_last_entry() {
     let origin = tempfile::tempdir().expect("a directory");
     let (old, config) = survivors(origin.path()).await;
-    let give_up = Survey::of(&old, 2).best().expect("both are whole").cluster;
-    let last = Survey::of(&old, 2).best().expect("both are whole").last();
+    let give_up = Survey::open(&old, 2).best().expect("both are whole").cluster;
+    let last = Survey::open(&old, 2).best().expect("both are whole").last();
     for directory in &old {
         let dir =
             DataDir::open(RealDisk::open(directory).expect("it is there")).expect("the node is stopped");
@@ -194,7 +195,7 @@ async fn the_term_of_a_new_cluster_follows_its_last_entry() {
         log.sync().expect("there is room");
     }
     let recovered = recover(&old, &origin.path().join("new"), give_up).expect("no quorum is left");
-    assert_eq!(recovered.last.term, last.term.next());
+    assert_eq!(recovered.last.unwrap().term, last.term.next());
     serves(&recovered, config).await;
 }
 

@@ -1,0 +1,170 @@
+//! Linearizable and stale reads.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use quorate_raft::types::EntryId;
+use quorate_replica::error::ReadError;
+use quorate_replica::state_machine::StateMachine;
+use tokio::sync::mpsc::error::TrySendError;
+use tokio::sync::{OwnedSemaphorePermit, oneshot};
+
+use super::Node;
+use crate::runtime::event::{AppliedPosition, Event, ReadRequest, read_result};
+use crate::runtime::workers::applier::MAX_APPLIER_QUEUE_LEN;
+
+/// Reads share the applier's queue with committed entries, so they may only fill half of it.
+pub(crate) const MAX_CONCURRENT_READS: usize = MAX_APPLIER_QUEUE_LEN / 2;
+
+/// The result of [`Node::read_stale`], with indications of how old it is.
+#[derive(Copy, Clone, PartialEq, Eq, Debug)]
+pub struct Stale<T> {
+    /// The value that the closure returned.
+    pub value: T,
+    /// The last entry that this node had applied, or [`EntryId::ZERO`].
+    pub applied: EntryId,
+    /// The timestamp of that entry, in milliseconds since the Unix epoch. An idle cluster appends no
+    /// entries, so an old timestamp does not imply old data.
+    pub timestamp_ms: u64,
+    /// The time since this node last heard from the leader (on the leader, from a quorum), or `None` if
+    /// it knows no leader.
+    ///
+    /// This only estimates the age of the data: entries committed before that contact may not have
+    /// arrived yet.
+    pub last_contact: Option<Duration>,
+}
+
+/// # Reads
+impl<S: StateMachine> Node<S> {
+    /// Reads the state linearizably: `f` sees every proposal that completed, on any node, before this
+    /// call.
+    ///
+    /// `f` runs on the thread that applies commands and delays them, so keep it short.
+    ///
+    /// # Errors
+    ///
+    /// Fails if no leader confirms the read within
+    /// [`Config::read_timeout`](crate::Config::read_timeout), or the node is overloaded or stopped.
+    /// Retrying is always safe.
+    ///
+    /// # Panics
+    ///
+    /// A panic in `f` is resumed in the caller. The node keeps running.
+    ///
+    /// # Examples
+    ///
+    /// ```
+    /// # use quorate::testing::{Counter, TestCluster};
+    /// # #[tokio::main]
+    /// # async fn main() -> Result<(), Box<dyn std::error::Error>> {
+    /// # let cluster = TestCluster::start(1, Counter::default).await?;
+    /// # let node = cluster.node(cluster.leader().await);
+    /// node.propose(4).await?;
+    /// let is_even = node.read(|counter| counter.value() % 2 == 0).await?;
+    /// assert!(is_even);
+    /// # Ok(())
+    /// # }
+    /// ```
+    pub async fn read<T: Send + 'static>(
+        &self,
+        f: impl FnOnce(&S) -> T + Send + 'static,
+    ) -> Result<T, ReadError> {
+        self.read_with_position(|state, _| f(state)).await
+    }
+
+    /// Like [`read`](Self::read), but also passes the timestamp that the leader would give to a new
+    /// entry, in milliseconds since the Unix epoch.
+    ///
+    /// This time advances while the cluster is idle, so `f` can tell whether a deadline has passed even
+    /// if its timer has not fired yet. It is never earlier than the timestamp of an applied entry, but
+    /// after a leader change it may be earlier than in a previous read.
+    ///
+    /// # Errors
+    ///
+    /// Same as [`read`](Self::read).
+    ///
+    /// # Examples
+    ///
+    /// ```
+    /// # use quorate::testing::{Counter, TestCluster};
+    /// # #[tokio::main]
+    /// # async fn main() -> Result<(), Box<dyn std::error::Error>> {
+    /// # let cluster = TestCluster::start(1, Counter::default).await?;
+    /// # let node = cluster.node(cluster.leader().await);
+    /// // Treat the counter as a deadline, one second after the Unix epoch.
+    /// node.propose(1_000).await?;
+    /// let expired = node.read_with_time(|deadline, now_ms| deadline.value() <= now_ms).await?;
+    /// assert!(expired);
+    /// # Ok(())
+    /// # }
+    /// ```
+    pub async fn read_with_time<T: Send + 'static>(
+        &self,
+        f: impl FnOnce(&S, u64) -> T + Send + 'static,
+    ) -> Result<T, ReadError> {
+        self.read_with_position(|state, position| f(state, position.timestamp_ms)).await
+    }
+
+    /// Reads this node's copy of the state without contacting any other node. This works without a
+    /// leader or a network, but may miss recent writes.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the node is overloaded or stopped.
+    ///
+    /// # Examples
+    ///
+    /// ```
+    /// # use quorate::testing::{Counter, TestCluster};
+    /// # #[tokio::main]
+    /// # async fn main() -> Result<(), Box<dyn std::error::Error>> {
+    /// # let cluster = TestCluster::start(3, Counter::default).await?;
+    /// # let node = cluster.node(cluster.leader().await);
+    /// node.propose(5).await?;
+    /// # node.read(|_| ()).await?;
+    /// cluster.isolate(node.id());
+    ///
+    /// let stale = node.read_stale(Counter::value).await?;
+    /// assert_eq!(stale.value, 5);
+    /// println!("as of entry {}, last contact {:?} ago", stale.applied, stale.last_contact);
+    /// # Ok(())
+    /// # }
+    /// ```
+    pub async fn read_stale<T: Send + 'static>(
+        &self,
+        f: impl FnOnce(&S) -> T + Send + 'static,
+    ) -> Result<Stale<T>, ReadError> {
+        let (request, result) =
+            ReadRequest::new(move |state: &S, position| (f(state), position), self.read_permit()?);
+        let (sender, last_contact) = oneshot::channel();
+        self.enqueue_read(Event::ReadStale(request, sender))?;
+        let last_contact = last_contact.await.map_err(|_| ReadError::Stopped)?;
+        let (value, AppliedPosition { applied, timestamp_ms }) = read_result(result).await?;
+        Ok(Stale { value, applied, timestamp_ms, last_contact })
+    }
+
+    pub(super) async fn read_with_position<T: Send + 'static>(
+        &self,
+        f: impl FnOnce(&S, AppliedPosition) -> T + Send + 'static,
+    ) -> Result<T, ReadError> {
+        let (request, result) = ReadRequest::new(f, self.read_permit()?);
+        self.enqueue_read(Event::Read(request))?;
+        read_result(result).await
+    }
+
+    fn read_permit(&self) -> Result<OwnedSemaphorePermit, ReadError> {
+        Arc::clone(&self.inner.read_permits).try_acquire_owned().map_err(|_| self.read_overloaded())
+    }
+
+    fn enqueue_read(&self, event: Event) -> Result<(), ReadError> {
+        self.inner.inbox.try_send(event).map_err(|error| match error {
+            TrySendError::Full(_) => self.read_overloaded(),
+            TrySendError::Closed(_) => ReadError::Stopped,
+        })
+    }
+
+    fn read_overloaded(&self) -> ReadError {
+        self.inner.counters.overloaded.inc();
+        ReadError::Overloaded
+    }
+}

@@ -1,0 +1,8 @@
+//! Forming a cluster, changing it, and defending it.
+
+mod bootstrap;
+mod hostile;
+mod leadership;
+mod members;
+mod partitions;
+mod versions;

@@ -1,0 +1,6 @@
+//! Proposals and reads, and the errors that they can run into.
+
+mod failures;
+mod keys;
+mod leases;
+mod proposals;

@@ -1,0 +1,7 @@
+//! Snapshots, backups, and recovery from lost or damaged data.
+
+mod backups;
+mod damage;
+mod recovery;
+mod restored;
+mod snapshots;

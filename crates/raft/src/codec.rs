@@ -51,27 +51,18 @@ use crate::types::message::{CampaignReason, Envelope, Message, PeerHealth, Rollb
 use crate::types::{EntryId, Index, MAX_NUMBER, NodeId, Term};
 
 /// Why bytes could not be decoded.
-#[derive(Copy, Clone, PartialEq, Eq, Debug)]
+#[derive(Copy, Clone, PartialEq, Eq, Debug, thiserror::Error)]
 pub enum DecodeError {
     /// The input ends before the encoded value is complete.
+    #[error("unexpected end of input")]
     Truncated,
     /// The input has extra bytes after the end of the decoded value.
+    #[error("trailing bytes")]
     Trailing,
     /// A field has an invalid value. The text names the field.
+    #[error("invalid {0}")]
     Invalid(&'static str),
 }
-
-impl std::fmt::Display for DecodeError {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        match self {
-            DecodeError::Truncated => f.write_str("the bytes end too early"),
-            DecodeError::Trailing => f.write_str("bytes are left over"),
-            DecodeError::Invalid(what) => write!(f, "{what} has a value that is not allowed"),
-        }
-    }
-}
-
-impl std::error::Error for DecodeError {}
 
 impl Entry {
     /// How many bytes `encode` writes.
@@ -348,6 +339,7 @@ fn put_entries(out: &mut BytesMut, entries: &[Entry]) {
 }
 
 /// Reads values from the front of received bytes. Each method fails if the bytes end too early or the value is not valid.
+#[derive(Debug)]
 pub struct Reader<'a>(pub &'a mut Bytes);
 
 #[expect(clippy::missing_errors_doc, reason = "the type says when its methods fail")]

@@ -64,6 +64,11 @@ pub struct LeaseConfig {
     pub max_clock_drift_percent: u64,
 }
 
+/// The error of [`Config::validate`]. Its message names the setting and the rule that it breaks.
+#[derive(Copy, Clone, PartialEq, Eq, Debug, thiserror::Error)]
+#[error("{0}")]
+pub struct InvalidConfig(&'static str);
+
 impl LeaseConfig {
     /// The length of the lease, by the leader's clock, if a peer promises not to vote for `promise_us`. The peer's clock may run faster, so the
     /// result is `promise_us / (1 + maximum drift)`, minus a millisecond for the rounding of both clocks.
@@ -122,7 +127,7 @@ impl Config {
     ///
     /// # Errors
     /// One sentence about the first limit that does not fit: the wrong value, and what to do.
-    pub fn validate(&self) -> Result<(), &'static str> {
+    pub fn validate(&self) -> Result<(), InvalidConfig> {
         let rules = [
             (self.heartbeat_ticks >= 1, "heartbeat_ticks must be at least 1"),
             (
@@ -155,7 +160,7 @@ impl Config {
             ),
         ];
         match rules.iter().find(|(holds, _)| !holds) {
-            Some((_, reason)) => Err(*reason),
+            Some((_, reason)) => Err(InvalidConfig(reason)),
             None => Ok(()),
         }
     }

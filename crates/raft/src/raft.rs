@@ -304,7 +304,7 @@ impl Raft {
     fn on_applied(&mut self, index: Index) {
         assert!(index <= self.commit, "only committed entries are applied");
         self.applied = self.applied.max(index);
-        let peers = if let RoleState::Leader(leader) = &self.role { Some(&leader.peers) } else { None };
+        let peers = self.role.as_leader().map(|leader| &leader.peers);
         let replicated = peers.and_then(|peers| peers.values().map(|peer| peer.matched).min());
         self.log.evict(self.applied, replicated.unwrap_or(self.applied));
     }
@@ -320,7 +320,7 @@ impl Raft {
         if to != self.config.node || from == to {
             return self.drop_invalid(from, "the addresses do not fit this node");
         }
-        if let Some(reason) = self.refute(from, term, &message) {
+        if let Err(reason) = self.validate_message(from, term, &message) {
             return self.drop_invalid(from, reason);
         }
         self.record_repair_peer(from);
@@ -576,7 +576,7 @@ impl Raft {
         match &self.role {
             RoleState::Follower(leader) => leader.map(|_| self.election_elapsed_ticks),
             RoleState::PreCandidate(_) | RoleState::Candidate(_) => None,
-            RoleState::Leader(_) => Some(self.quorum_silent_ticks(0)),
+            RoleState::Leader(leader) => Some(self.quorum_silent_ticks(leader, 0)),
         }
     }
 

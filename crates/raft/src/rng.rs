@@ -1,49 +1,35 @@
-//! The seeded generator that spreads election timeouts (thesis 3.4): SplitMix64 fills the state of xoshiro256** (Blackman and Vigna 2018).
-//! It is implemented here so that a seed gives the same run on every platform and in every version.
+//! The seeded generator behind randomized election timeouts (thesis 3.4).
+
+use std::hash::{Hash, Hasher};
+
+use rand_xoshiro::Xoshiro256StarStar;
+use rand_xoshiro::rand_core::{Rng as _, SeedableRng};
 
 use crate::config::NO_JITTER_SEED;
 
-/// A seeded pseudo-random number generator. It is not cryptographically secure.
-#[derive(Clone, PartialEq, Eq, Hash, Debug)]
-pub(crate) struct Rng {
-    state: [u64; 4],
-}
+/// xoshiro256**, seeded with SplitMix64. A named algorithm, so that a seed replays the same run on every platform and after dependency updates. `None` always yields 0.
+#[derive(Clone, Debug)]
+pub(crate) struct Rng(Option<Xoshiro256StarStar>);
 
 impl Rng {
-    /// A generator with this seed. With [`NO_JITTER_SEED`] it always gives 0.
     pub(crate) fn new(seed: u64) -> Rng {
-        if seed == NO_JITTER_SEED {
-            return Rng { state: [0; 4] };
-        }
-        let mut sum = seed;
-        let state = std::array::from_fn(|_| {
-            sum = sum.wrapping_add(0x9e37_79b9_7f4a_7c15);
-            let mut word = sum;
-            word = (word ^ (word >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
-            word = (word ^ (word >> 27)).wrapping_mul(0x94d0_49bb_1331_11eb);
-            word ^ (word >> 31)
-        });
-        assert!(state != [0; 4], "xoshiro never leaves the all-zero state, and SplitMix64 never gives it");
-        Rng { state }
+        Rng((seed != NO_JITTER_SEED).then(|| Xoshiro256StarStar::seed_from_u64(seed)))
     }
 
-    /// The next 64 random bits.
-    pub(crate) fn next(&mut self) -> u64 {
-        let result = self.state[1].wrapping_mul(5).rotate_left(7).wrapping_mul(9);
-        let shifted = self.state[1] << 17;
-        self.state[2] ^= self.state[0];
-        self.state[3] ^= self.state[1];
-        self.state[1] ^= self.state[2];
-        self.state[0] ^= self.state[3];
-        self.state[2] ^= shifted;
-        self.state[3] = self.state[3].rotate_left(45);
-        result
+    fn next(&mut self) -> u64 {
+        self.0.as_mut().map_or(0, Xoshiro256StarStar::next_u64)
     }
 
-    /// A random number below `bound`. The modulo bias is below 2^-20 for every valid election timeout.
+    /// A number in `0..bound`. The modulo bias is below 2^-20 for every valid election timeout.
     pub(crate) fn below(&mut self, bound: u64) -> u64 {
-        assert!(bound > 0, "nothing is below zero");
         self.next() % bound
+    }
+}
+
+/// The model checker identifies the states of a node by their hash.
+impl Hash for Rng {
+    fn hash<H: Hasher>(&self, state: &mut H) {
+        self.0.as_ref().map(Xoshiro256StarStar::state).hash(state);
     }
 }
 

@@ -66,18 +66,22 @@ pub(crate) struct Leader {
 }
 
 impl RoleState {
-    /// The state of this leader.
-    ///
-    /// # Panics
-    /// If this node does not lead. The caller knows that it does.
-    pub(crate) fn lead(&self) -> &Leader {
-        let RoleState::Leader(leader) = self else { unreachable!("only a leader does this") };
-        leader
+    pub(crate) fn as_leader(&self) -> Option<&Leader> {
+        if let RoleState::Leader(leader) = self { Some(leader) } else { None }
     }
 
-    /// Like [`RoleState::lead`], but returns a mutable reference.
-    pub(crate) fn lead_mut(&mut self) -> &mut Leader {
-        let RoleState::Leader(leader) = self else { unreachable!("only a leader does this") };
+    /// The leader state, for steps that only run after the role has been checked.
+    ///
+    /// Prefer passing a `&Leader`, which proves the role. That is not possible when the step also needs `&mut Raft`.
+    #[track_caller]
+    pub(crate) fn expect_leader(&self) -> &Leader {
+        self.as_leader().expect("this node must be the leader")
+    }
+
+    /// Like [`RoleState::expect_leader`], but mutable.
+    #[track_caller]
+    pub(crate) fn expect_leader_mut(&mut self) -> &mut Leader {
+        let RoleState::Leader(leader) = self else { panic!("this node must be the leader") };
         leader
     }
 

@@ -18,6 +18,7 @@ use crate::election::transfer::Transfer;
 use crate::event::RaftEvent;
 use crate::raft::Raft;
 use crate::replication::progress::Progress;
+use crate::role::Leader;
 use crate::types::message::PeerHealth;
 use crate::types::{Index, NodeId};
 
@@ -76,35 +77,36 @@ impl Raft {
     /// Updates the measurement of how long the leader's disk lags behind the commit index.
     pub(crate) fn update_disk_lag(&mut self) {
         let (persisted, commit, bound) = (self.log.persisted(), self.commit, self.config.slow_disk_ticks());
-        self.role.lead_mut().health.on_progress(persisted, commit, bound);
+        self.role.expect_leader_mut().health.on_progress(persisted, commit, bound);
     }
 
     /// Checks at each tick whether another node would lead better, and then starts a transfer or steps down. `disk_hangs` means that this
     /// node's disk hangs, and that the other nodes have a quorum without this node.
     pub(crate) fn check_leader_health(&mut self, elapsed: u64, disk_hangs: bool) {
         let timeout = self.config.election_timeout_ticks;
-        let (last, commit) = (self.log.last.index, self.commit);
-        self.role.lead_mut().health.on_tick(elapsed, self.config.slow_disk_ticks());
-        self.update_disk_lag();
-        let leader = self.role.lead_mut();
+        let (last, commit, slow_ticks) = (self.log.last.index, self.commit, self.config.slow_disk_ticks());
+        let leader = self.role.expect_leader_mut();
+        leader.health.on_tick(elapsed, slow_ticks);
+        leader.health.on_progress(self.log.persisted(), commit, slow_ticks);
         let count = |ticks: u64, waits: bool| if waits { ticks.saturating_add(elapsed) } else { 0 };
         leader.health.uncommitted_ticks = count(leader.health.uncommitted_ticks, last > commit);
         for peer in leader.peers.values_mut() {
             peer.stalled_ticks = count(peer.stalled_ticks, peer.matched < last);
         }
+        let leader = self.role.expect_leader();
         let slow = leader.health.disk_lag_ticks >= timeout.saturating_mul(DISK_LAG_TIMEOUTS);
         let is_transferring = leader.transfer.is_some();
-        if disk_hangs || self.loses_entries() {
+        if disk_hangs || self.loses_entries(leader) {
             let reason = if disk_hangs { DISK_HANGS } else { ENTRIES_LOST };
             self.begin_cooldown();
-            self.role.lead_mut().health.step_down_reason = Some(reason);
+            self.role.expect_leader_mut().health.step_down_reason = Some(reason);
             self.become_follower(None, reason);
         } else if is_transferring {
             // A leadership transfer is already under way, so do not start another.
-        } else if slow && let Some(to) = self.node_with_faster_disk() {
+        } else if slow && let Some(to) = self.node_with_faster_disk(leader) {
             self.begin_cooldown();
             self.yield_leadership(to, DISK_SLOW);
-        } else if let Some(to) = self.node_of_higher_priority() {
+        } else if let Some(to) = self.node_of_higher_priority(leader) {
             self.health.priority_backoff.begin(timeout);
             self.yield_leadership(to, LOWER_PRIORITY);
         }
@@ -115,10 +117,10 @@ impl Raft {
     /// - No entry has been committed for a long time. Without this condition, a follower that returns after an outage could cause a false alarm.
     /// - Some followers are stalled: they answer heartbeats and their disks work, but they have not acknowledged a new entry for a long time.
     /// - The next entry would reach a quorum if the stalled followers acknowledged it.
-    fn loses_entries(&self) -> bool {
+    fn loses_entries(&self, leader: &Leader) -> bool {
         let timeout = self.config.election_timeout_ticks;
         let lost_ticks = timeout.saturating_mul(STALL_TIMEOUTS);
-        let (leader, commit) = (self.role.lead(), self.commit);
+        let commit = self.commit;
         let commits = leader.health.uncommitted_ticks < lost_ticks;
         if self.log.last.index <= commit || commits {
             return false;
@@ -131,18 +133,20 @@ impl Raft {
                 && peer.health.is_some_and(could_write)
         };
         let would_hold = |peer: &Progress| peer.matched > commit || gets_nothing(peer);
-        leader.peers.values().any(gets_nothing) && self.quorum_reached(&self.membership(), true, would_hold)
+        leader.peers.values().any(gets_nothing)
+            && self.quorum_reached(leader, &self.membership(), true, would_hold)
     }
 
     /// A voter that holds all committed entries and whose disk is at least twice as fast as this node's.
-    fn node_with_faster_disk(&self) -> Option<NodeId> {
+    fn node_with_faster_disk(&self, leader: &Leader) -> Option<NodeId> {
         let own_ticks = self.own_disk_ticks();
-        self.best_successor(|_, health| 2 * u64::from(health.disk_ticks) <= own_ticks && health.priority > 0)
+        self.best_successor(leader, |_, health| {
+            2 * u64::from(health.disk_ticks) <= own_ticks && health.priority > 0
+        })
     }
 
     /// A healthy voter of higher priority to hand over to, if the leadership and the membership are stable.
-    fn node_of_higher_priority(&self) -> Option<NodeId> {
-        let leader = self.role.lead();
+    fn node_of_higher_priority(&self, leader: &Leader) -> Option<NodeId> {
         let own = self.config.priority;
         // A leader of priority 0 hands over as soon as it can, any other leader only after `STABLE_TIMEOUTS` election timeouts.
         let stable_ticks = self.config.election_timeout_ticks.saturating_mul(STABLE_TIMEOUTS);
@@ -153,7 +157,7 @@ impl Raft {
             return None;
         }
         let slow_ticks = self.config.slow_disk_ticks().max(2 * self.own_disk_ticks());
-        self.best_successor(|peer, health| {
+        self.best_successor(leader, |peer, health| {
             health.priority > own
                 && u64::from(health.disk_ticks) <= slow_ticks
                 && peer.silent_ticks <= self.config.heartbeat_ticks.saturating_mul(2)
@@ -162,8 +166,11 @@ impl Raft {
 
     /// Chooses the best successor among the other voters that satisfy `suits`. A successor must have answered recently, hold all committed entries,
     /// and be able to take over now. Nodes that recently stepped down as unfit are excluded.
-    fn best_successor(&self, suits: impl Fn(&Progress, PeerHealth) -> bool) -> Option<NodeId> {
-        let leader = self.role.lead();
+    fn best_successor(
+        &self,
+        leader: &Leader,
+        suits: impl Fn(&Progress, PeerHealth) -> bool,
+    ) -> Option<NodeId> {
         if self.commit < leader.term_start_index {
             // A new leader's commit index may be too low until the leader commits an entry of its own term. Until then, the leader cannot tell which
             // peers hold all committed entries.
@@ -176,7 +183,7 @@ impl Raft {
                 && peer.silent_ticks < timeout
                 && peer.matched >= self.commit
                 && suits(peer, health)
-                && self.can_take_over(*node);
+                && self.can_take_over(leader, *node);
             is_fit.then_some((node, peer, health))
         });
         let rank = |(node, peer, health): &(&NodeId, &Progress, PeerHealth)| {
@@ -187,7 +194,7 @@ impl Raft {
 
     /// Starts a leadership transfer to the node `to`, on the leader's own decision.
     pub(crate) fn yield_leadership(&mut self, to: NodeId, reason: &'static str) {
-        let leader = self.role.lead_mut();
+        let leader = self.role.expect_leader_mut();
         leader.health.step_down_reason = Some(reason);
         leader.health.disk_lag_ticks = 0;
         self.out.events.push(RaftEvent::AutoTransferStarted { to, reason });

@@ -13,7 +13,7 @@ use crate::quorum;
 use crate::raft::Raft;
 use crate::ready::AdminOutcome;
 use crate::replication::progress::Progress;
-use crate::role::RoleState;
+use crate::role::{Leader, RoleState};
 use crate::storage::disk_full::DISK_FULL;
 use crate::types::NodeId;
 use crate::types::message::{CampaignReason, Message};
@@ -56,7 +56,7 @@ impl Raft {
 
     /// Registers a leadership transfer. The transfer begins as soon as a successor can take over.
     pub(crate) fn prepare_transfer(&mut self, transfer: Transfer) {
-        let leader = self.role.lead_mut();
+        let leader = self.role.expect_leader_mut();
         assert!(leader.transfer.is_none(), "one transfer at a time");
         leader.transfer = Some(transfer);
         self.advance_transfer();
@@ -77,14 +77,13 @@ impl Raft {
             // The new leader must be a voter that stays in the cluster. A learner may not campaign. A voter that is being removed would have to
             // transfer the leadership again at once.
             Some(node) => Err(AdminRefusal::NotVoter(node)),
-            None => self.fastest_successor().ok_or(AdminRefusal::NoSuccessor),
+            None => self.fastest_successor(leader).ok_or(AdminRefusal::NoSuccessor),
         }
     }
 
     /// The voter that can take over the leadership most quickly. A voter qualifies only if it has answered within the last election timeout and can
     /// acknowledge new entries. `None` if no other voter qualifies.
-    fn fastest_successor(&self) -> Option<NodeId> {
-        let leader = self.role.lead();
+    fn fastest_successor(&self, leader: &Leader) -> Option<NodeId> {
         let (membership, timeout) = (self.membership(), self.config.election_timeout_ticks);
         let is_fit = |(node, progress): &(&NodeId, &Progress)| {
             let full = progress.health.is_some_and(|health| health.full);
@@ -92,15 +91,14 @@ impl Raft {
         };
         let rank = |(node, progress): &(&NodeId, &Progress)| {
             let (silent, id) = (std::cmp::Reverse(progress.silent_ticks), std::cmp::Reverse(**node));
-            (self.can_take_over(**node), progress.matched, silent, id)
+            (self.can_take_over(leader, **node), progress.matched, silent, id)
         };
         leader.peers.iter().filter(is_fit).max_by_key(rank).map(|(node, _)| *node)
     }
 
     /// Whether `node` can win an election now, according to the voters' heartbeat responses. A voter that has not answered a heartbeat yet
     /// is assumed to be able to vote. If `node` cannot vote, it reports that when it is asked to take over.
-    pub(crate) fn can_take_over(&self, node: NodeId) -> bool {
-        let leader = self.role.lead();
+    pub(crate) fn can_take_over(&self, leader: &Leader, node: NodeId) -> bool {
         let timeout = self.config.election_timeout_ticks;
         let may_vote = |voter: NodeId| {
             if voter == self.config.node {
@@ -122,11 +120,11 @@ impl Raft {
     pub(crate) fn advance_transfer(&mut self) {
         let RoleState::Leader(leader) = &self.role else { return };
         let Some(mut transfer) = leader.transfer else { return };
-        if !transfer.is_pinned && !self.can_take_over(transfer.to) {
-            transfer.to = self.fastest_successor().unwrap_or(transfer.to);
+        if !transfer.is_pinned && !self.can_take_over(leader, transfer.to) {
+            transfer.to = self.fastest_successor(leader).unwrap_or(transfer.to);
         }
         let (to, had_started) = (transfer.to, transfer.has_started);
-        transfer.has_started = self.can_take_over(to);
+        transfer.has_started = self.can_take_over(leader, to);
         if transfer.has_started && !had_started {
             if self.lease_until_us().is_some() {
                 self.out.events.push(RaftEvent::LeaseReleased);
@@ -135,12 +133,12 @@ impl Raft {
                 self.out.events.push(RaftEvent::TransferStarted { to });
             }
         }
-        let leader = self.role.lead_mut();
+        let leader = self.role.expect_leader_mut();
         leader.transfer = Some(transfer);
         let holds_all = leader.peers.get(&to).is_some_and(|peer| peer.matched == self.log.last.index);
         if transfer.has_started && holds_all {
             let round = leader.round;
-            self.revoke_lease();
+            leader.revoke_lease();
             self.send(to, Message::TimeoutNow { round });
             if !self.may_campaign() {
                 // This leader was removed from the cluster, so it will get no vote request that tells it the new term. It must step down by itself.

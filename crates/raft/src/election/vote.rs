@@ -3,6 +3,7 @@
 //! Pre-vote and check-quorum belong together: an isolated node does not raise the term, and an isolated leader steps down, so that the
 //! nodes that still hear it can elect another (Howard and Abraham 2020).
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use crate::config::MAX_PRIORITY;
@@ -12,7 +13,7 @@ use crate::quorum::{self, VoteResult};
 use crate::raft::Raft;
 use crate::ready::{AdminOutcome, Refusal};
 use crate::role::{Candidate, Leader, RoleState};
-use crate::types::entry::{Entry, HardState, Membership, Payload};
+use crate::types::entry::{HardState, Membership, Payload};
 use crate::types::message::{CampaignReason, Message};
 use crate::types::{EntryId, NodeId, Term};
 
@@ -230,7 +231,10 @@ impl Raft {
         // A granted vote overrides an earlier refusal from the same voter, because the candidate's log may have caught up since the refusal.
         *role.votes.entry(from).or_insert(granted) |= granted;
         match quorum::vote_result(&membership, |node| role.votes.get(&node).copied()) {
-            VoteResult::Won if is_candidate => self.become_leader(),
+            VoteResult::Won if is_candidate => {
+                let clocks = std::mem::take(&mut role.clocks);
+                self.become_leader(clocks);
+            }
             VoteResult::Won => self.campaign(CampaignReason::ElectionTimeout),
             // Voters that have refused an early pre-vote grant it once they suspect the leader too.
             VoteResult::Lost if self.suspicion.is_some() => {}
@@ -280,13 +284,9 @@ impl Raft {
 
     /// Becomes the leader and appends a no-op, which commits the entries of earlier terms (thesis 3.6.2) and allows reads (6.4). No copy of an entry
     /// counts for a commit until it is reported as durable, not even the leader's own copy.
-    fn become_leader(&mut self) {
-        let RoleState::Candidate(role) = &mut self.role else {
-            unreachable!("only a candidate becomes leader")
-        };
+    fn become_leader(&mut self, clocks: BTreeMap<NodeId, u64>) {
         assert!(self.hard_state.vote == Some(self.config.node), "a leader has voted for itself");
         assert!(self.log.damage.is_empty(), "a leader has all bytes of its log");
-        let clocks = std::mem::take(&mut role.clocks);
         self.role = RoleState::Leader(Box::new(Leader {
             term_start_index: self.log.last.index.next(),
             // The time between two leaders does not count: the uptime may lag behind real time, but must never run ahead of it.
@@ -300,19 +300,5 @@ impl Raft {
         self.out.events.push(RaftEvent::BecameLeader(self.hard_state.term));
         let noop = self.append_as_leader(Payload::Noop, self.wall_ms);
         assert!(noop.term == self.hard_state.term, "the first entry of a leader is of its own term");
-    }
-
-    /// Appends an entry of this leader, created when its wall clock showed `own_ms`. The timestamp is never lower than that of the entry
-    /// before: it is the only clock for `apply`, and must not run backwards when the leader changes.
-    pub(crate) fn append_as_leader(&mut self, payload: Payload, own_ms: u64) -> EntryId {
-        let id = EntryId { term: self.hard_state.term, index: self.log.last.index.next() };
-        let timestamp_ms = self.entry_timestamp(own_ms);
-        assert!(timestamp_ms >= self.log.last_timestamp_ms, "time never falls along the log");
-        let uptime_ms = self.uptime_ms();
-        assert!(uptime_ms >= self.log.last_uptime_ms, "the uptime never falls along the log");
-        let entry = Entry { id, timestamp_ms, uptime_ms, payload };
-        assert!(matches!(self.role, RoleState::Leader(_)), "only a leader makes entries");
-        self.log.append(entry);
-        id
     }
 }

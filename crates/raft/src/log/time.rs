@@ -22,7 +22,7 @@ use std::collections::BTreeSet;
 use crate::event::RaftEvent;
 use crate::raft::Raft;
 use crate::replication::progress::Progress;
-use crate::role::RoleState;
+use crate::role::{Leader, RoleState};
 use crate::types::NodeId;
 
 /// The leader's state for comparing the members' wall clocks (`log/time.rs`). The last clock reading of each peer is in `Progress`.
@@ -53,6 +53,31 @@ pub(crate) struct ClockReading {
     pub(crate) skew_ms: Option<i64>,
 }
 
+impl Clocks {
+    /// Compares the wall clock of `node` with the quorum time. Returns an event when the skew first exceeds `max_skew_ms`, and when it has recovered.
+    fn check_skew(&mut self, node: NodeId, wall_ms: u64, max_skew_ms: u64) -> Option<RaftEvent> {
+        let skew_ms = difference(wall_ms, self.quorum_time_ms);
+        let was_skewed = self.skewed.remove(&node);
+        // Hysteresis, so that a clock near the limit does not flood the log.
+        let limit = if was_skewed { max_skew_ms / 2 } else { max_skew_ms };
+        let exceeds_limit = self.quorum_time_ms > 0 && skew_ms.unsigned_abs() > limit;
+        self.skewed.extend(exceeds_limit.then_some(node));
+        (exceeds_limit != was_skewed).then_some(RaftEvent::ClockSkew { node, skew_ms, exceeds_limit })
+    }
+}
+
+impl Leader {
+    /// Milliseconds since this leader was elected, given the monotonic clock `now_us`.
+    pub(crate) fn elapsed_ms(&self, now_us: Option<u64>) -> u64 {
+        now_us.zip(self.elected_us).map_or(0, |(now, start)| now - start) / 1_000
+    }
+
+    /// The [cluster uptime](crate::entry::Entry::uptime_ms) of an entry created at `now_us`.
+    pub(crate) fn uptime_ms(&self, now_us: Option<u64>) -> u64 {
+        self.uptime_start_ms.saturating_add(self.elapsed_ms(now_us))
+    }
+}
+
 impl Raft {
     /// Updates the wall clock. Entries and answers carry it; no timer depends on it.
     pub fn set_wall_clock(&mut self, wall_ms: u64) {
@@ -60,40 +85,28 @@ impl Raft {
     }
 
     /// The timestamp of an entry that is created now, when this node's wall clock shows `own_ms`.
-    pub(crate) fn entry_timestamp(&self, own_ms: u64) -> u64 {
-        let leader = self.role.lead();
+    pub(crate) fn entry_timestamp(&self, leader: &Leader, own_ms: u64) -> u64 {
         let (before, bound) = (self.log.last_timestamp_ms, self.config.max_clock_skew_ms);
-        let reached = leader.clocks.quorum_time_ms;
+        let (reached, now_us) = (leader.clocks.quorum_time_ms, self.lease_promises.clock_us);
         // Timestamps advance at least half as fast as the cluster's uptime. Without this minimum, if the wall clocks jumped an hour ahead and back,
         // timestamps and timers would stop for an hour.
         //
         // Compute `a / 2 - b / 2`, because `(a - b) / 2` would always be 0 for entries that are 1 ms apart.
-        let slow = before.saturating_add(self.uptime_ms() / 2 - self.log.last_uptime_ms / 2);
+        let slow = before.saturating_add(leader.uptime_ms(now_us) / 2 - self.log.last_uptime_ms / 2);
         if reached == 0 {
             return slow;
         }
         // The clock readings from the peers may be old, for example after this process was suspended. If they are one minute old, allow a timestamp
         // up to one minute later than the readings. Otherwise the timestamp would be in the past, and a timeout that is counted from it would expire
         // early.
-        let age_ms = self.ms_as_leader() - leader.clocks.sampled_after_ms;
+        let age_ms = leader.elapsed_ms(now_us) - leader.clocks.sampled_after_ms;
         let ahead_ms = bound.max(age_ms);
         own_ms.clamp(reached.saturating_sub(bound), reached.saturating_add(ahead_ms)).max(slow)
     }
 
     /// The time that this leader would give to an entry now, in milliseconds since 1970. None if this node does not lead.
     pub fn next_entry_ms(&self) -> Option<u64> {
-        matches!(self.role, RoleState::Leader(_)).then(|| self.entry_timestamp(self.wall_ms))
-    }
-
-    /// The uptime of an entry that is created now ([`Entry::uptime_ms`](crate::types::entry::Entry::uptime_ms)).
-    pub(crate) fn uptime_ms(&self) -> u64 {
-        self.role.lead().uptime_start_ms.saturating_add(self.ms_as_leader())
-    }
-
-    /// For how many milliseconds this node has been the leader, by its monotonic clock.
-    pub(crate) fn ms_as_leader(&self) -> u64 {
-        self.lease_promises.clock_us.zip(self.role.lead().elected_us).map_or(0, |(now, start)| now - start)
-            / 1_000
+        self.role.as_leader().map(|leader| self.entry_timestamp(leader, self.wall_ms))
     }
 
     /// Records the wall clock from a peer's response to `round`. A `wall_ms` of 0 means that the peer does not know the time.
@@ -121,38 +134,24 @@ impl Raft {
         peer.clock = Some(ClockReading { round, wall_ms, skew_ms });
         self.update_quorum_time();
         if is_fresh {
-            self.check_clock_skew(from, wall_ms);
-            self.check_clock_skew(self.config.node, own_ms);
+            let clocks = &mut self.role.expect_leader_mut().clocks;
+            self.out.events.extend(clocks.check_skew(from, wall_ms, bound));
+            self.out.events.extend(clocks.check_skew(self.config.node, own_ms, bound));
         }
     }
 
     /// Computes the latest time that the wall clocks of a quorum have all reached. Runs on each tick, each new clock reading from a peer, and each
     /// membership change, but not for each entry.
     pub(crate) fn update_quorum_time(&mut self) {
+        let (leader, membership) = (self.role.expect_leader(), self.membership());
         let reading = |peer: &Progress| peer.clock.map_or(0, |reading| reading.wall_ms);
-        let quorum_time_ms = self.quorum_reached(&self.membership(), self.wall_ms, reading);
+        let quorum_time_ms = self.quorum_reached(leader, &membership, self.wall_ms, reading);
         let round = |peer: &Progress| peer.clock.map_or(0, |reading| reading.round);
-        let acked = self.quorum_reached(&self.membership(), u64::MAX, round);
-        let clocks = &mut self.role.lead_mut().clocks;
+        let acked = self.quorum_reached(leader, &membership, u64::MAX, round);
+        let clocks = &mut self.role.expect_leader_mut().clocks;
         clocks.quorum_time_ms = quorum_time_ms;
         if let Some((_, sent_ms)) = clocks.timed_round.take_if(|(round, _)| *round <= acked) {
             clocks.sampled_after_ms = sent_ms;
-        }
-    }
-
-    /// Compares the wall clock of `node` with the quorum's time. Reports a `RaftEvent::ClockSkew` when the skew becomes too large, and when it recovers.
-    fn check_clock_skew(&mut self, node: NodeId, wall_ms: u64) {
-        let bound = self.config.max_clock_skew_ms;
-        let clocks = &mut self.role.lead_mut().clocks;
-        let skew_ms = difference(wall_ms, clocks.quorum_time_ms);
-        let was_skewed = clocks.skewed.remove(&node);
-        // Hysteresis: a wrong clock counts as correct again only when its skew falls to half of `max_clock_skew_ms`. Otherwise a clock near the limit
-        // would be reported again and again.
-        let limit = if was_skewed { bound / 2 } else { bound };
-        let exceeds_limit = clocks.quorum_time_ms > 0 && skew_ms.unsigned_abs() > limit;
-        clocks.skewed.extend(exceeds_limit.then_some(node));
-        if exceeds_limit != was_skewed {
-            self.out.events.push(RaftEvent::ClockSkew { node, skew_ms, exceeds_limit });
         }
     }
 }

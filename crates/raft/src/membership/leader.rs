@@ -17,7 +17,7 @@ use crate::membership::change::{AdminRefusal, Change};
 use crate::raft::Raft;
 use crate::ready::AdminOutcome;
 use crate::replication::progress::Progress;
-use crate::role::RoleState;
+use crate::role::{Leader, RoleState};
 use crate::types::entry::{Membership, Payload};
 use crate::types::level::Level;
 use crate::types::{Index, NodeId};
@@ -74,7 +74,7 @@ impl Raft {
         };
         let added = next.learners.difference(&self.membership().learners).next().copied();
         self.append_membership(next);
-        let before = self.role.lead_mut().pending_change.replace((ticket, added));
+        let before = self.role.expect_leader_mut().pending_change.replace((ticket, added));
         assert!(before.is_none(), "one change at a time");
     }
 
@@ -94,20 +94,20 @@ impl Raft {
         let members = Membership::clone(&self.membership()).with_addresses(&self.config.addresses);
         let Some(next) = members.with_change(change)? else { return Ok(None) };
         if next.is_joint() {
-            self.check_live_quorum(&next)?;
+            self.check_live_quorum(leader, &next)?;
         }
         Ok(Some(next))
     }
 
     /// Refuses a change after which no quorum would answer: it could be neither completed nor undone.
-    fn check_live_quorum(&self, next: &Membership) -> Result<(), AdminRefusal> {
+    fn check_live_quorum(&self, leader: &Leader, next: &Membership) -> Result<(), AdminRefusal> {
         let is_alive = |peer: &Progress| {
             peer.silent_ticks < self.config.election_timeout_ticks && peer.rollback.is_none()
         };
-        if self.quorum_reached(next, true, is_alive) {
+        if self.quorum_reached(leader, next, true, is_alive) {
             return Ok(());
         }
-        let peers = &self.role.lead().peers;
+        let peers = &leader.peers;
         let is_silent =
             |voter: &NodeId| *voter != self.config.node && !peers.get(voter).is_some_and(is_alive);
         Err(AdminRefusal::NoQuorum { silent: next.voters.iter().copied().filter(is_silent).collect() })
@@ -125,7 +125,7 @@ impl Raft {
         let (node, last) = (self.config.node, self.log.last.index);
         let membership = self.membership();
         let members = membership.members();
-        let peers = &mut self.role.lead_mut().peers;
+        let peers = &mut self.role.expect_leader_mut().peers;
         for member in members.iter().filter(|member| **member != node) {
             peers.entry(*member).or_insert_with(|| Progress::new(last));
         }
@@ -152,7 +152,7 @@ impl Raft {
             }
             return;
         }
-        if let Some((ticket, node)) = self.role.lead_mut().pending_change.take() {
+        if let Some((ticket, node)) = self.role.expect_leader_mut().pending_change.take() {
             self.out.admin_outcomes.push((ticket, AdminOutcome::Done { node }));
         }
         if !membership.is_voter(self.config.node) {
@@ -163,14 +163,14 @@ impl Raft {
                 Err(AdminRefusal::TransferInProgress { .. }) => {}
                 Err(_) => self.become_follower(None, "it was removed"),
             }
-        } else if let Some(learner) = self.next_promotion(&membership) {
+        } else if let Some(learner) = self.next_promotion(self.role.expect_leader(), &membership) {
             self.append_membership(membership.promoted(learner));
         }
     }
 
     /// The next learner to promote. It must have caught up, and a quorum of the resulting voters must be alive. `None` during a leadership transfer.
-    fn next_promotion(&self, membership: &Membership) -> Option<NodeId> {
-        let (leader, timeout) = (self.role.lead(), self.config.election_timeout_ticks);
+    fn next_promotion(&self, leader: &Leader, membership: &Membership) -> Option<NodeId> {
+        let timeout = self.config.election_timeout_ticks;
         if leader.transfer.is_some() {
             return None;
         }
@@ -181,7 +181,7 @@ impl Raft {
                 peer.matched_for_quorum() >= round.goal && peer.matched_for_quorum() > Index(0)
             })
         };
-        let fits = |learner: &NodeId| self.check_live_quorum(&membership.promoted(*learner)).is_ok();
+        let fits = |learner: &NodeId| self.check_live_quorum(leader, &membership.promoted(*learner)).is_ok();
         leader
             .peers
             .iter()

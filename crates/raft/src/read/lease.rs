@@ -16,7 +16,7 @@ use std::collections::VecDeque;
 
 use crate::event::RaftEvent;
 use crate::raft::Raft;
-use crate::role::RoleState;
+use crate::role::{Leader, RoleState};
 use crate::types::message::CampaignReason;
 use crate::types::{NodeId, Term};
 
@@ -72,6 +72,15 @@ impl Lease {
 /// The limit on how many heartbeat send times the leader records during the length of one lease promise.
 const MAX_RECORDED_ROUNDS: u64 = 32;
 
+impl Leader {
+    /// Discards all promises, because the `TimeoutNow` that is about to be sent releases the voters from them. This holds even if the transfer fails, since the message may still arrive late. Later heartbeat rounds earn a new lease.
+    pub(crate) fn revoke_lease(&mut self) {
+        // Without their send times, late responses to earlier rounds cannot renew the lease.
+        self.lease.rounds.clear();
+        self.peers.values_mut().for_each(|peer| peer.promised_until_us = 0);
+    }
+}
+
 impl Raft {
     /// Records the monotonic clock at the beginning of a turn.
     pub(crate) fn on_clock(&mut self, monotonic_us: u64) {
@@ -85,7 +94,7 @@ impl Raft {
     }
 
     /// The length of this node's promises in microseconds; 0 without leases.
-    fn promise_us(&self) -> u64 {
+    pub(crate) fn promise_us(&self) -> u64 {
         self.config.lease.map_or(0, |lease| lease.promise_us)
     }
 
@@ -135,19 +144,10 @@ impl Raft {
         self.out.events.push(RaftEvent::VoteWithheld { from, after_start });
     }
 
-    /// Records the send time of the heartbeat round that begins in this turn. The lease is measured from that time.
-    pub(crate) fn record_round_start(&mut self) {
-        let (Some(now_us), promise_us) = (self.lease_promises.clock_us, self.promise_us()) else { return };
-        let leader = self.role.lead_mut();
-        if promise_us > 0 {
-            leader.lease.on_round(leader.round, now_us, promise_us);
-        }
-    }
-
     /// Extends the leader's read lease. In its response to heartbeat `round`, a peer has promised not to vote for `promise_us` microseconds.
     pub(crate) fn on_lease_promise(&mut self, from: NodeId, round: u64, promise_us: u64) {
         let Some(lease) = self.config.lease else { return };
-        let leader = self.role.lead_mut();
+        let leader = self.role.expect_leader_mut();
         let (Some(sent_us), Some(progress)) = (leader.lease.sent_us(round), leader.peers.get_mut(&from))
         else {
             return;
@@ -165,17 +165,9 @@ impl Raft {
         if leader.transfer.is_some_and(|transfer| transfer.has_started) {
             return None;
         }
-        let until_us = self.quorum_reached(&self.membership(), u64::MAX, |peer| peer.promised_until_us);
+        let until_us =
+            self.quorum_reached(leader, &self.membership(), u64::MAX, |peer| peer.promised_until_us);
         Some(until_us).filter(|until_us| *until_us > now_us)
-    }
-
-    /// Discards the lease promises of all peers, because the leader is about to send `TimeoutNow`, which releases the voters from them. They stay
-    /// void even if the transfer fails, because `TimeoutNow` may arrive late. Promises for later heartbeat rounds are valid again.
-    pub(crate) fn revoke_lease(&mut self) {
-        let leader = self.role.lead_mut();
-        // Forget the send times of all heartbeat rounds so far, so that late responses to them cannot renew the lease.
-        leader.lease.rounds.clear();
-        leader.peers.values_mut().for_each(|peer| peer.promised_until_us = 0);
     }
 
     /// The remaining time of the lease in microseconds, as of this turn; `None` without a lease.

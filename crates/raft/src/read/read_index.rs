@@ -101,7 +101,7 @@ impl Raft {
         }
         assert!(self.log.term_at(self.commit) == Some(self.hard_state.term), "reads open with an own entry");
         let has_lease = self.lease_until_us().is_some();
-        let leader = self.role.lead_mut();
+        let leader = self.role.expect_leader_mut();
         if has_lease {
             let queued = leader.reads.take_queued();
             self.out.lease_reads.extend(queued.into_iter().map(|ticket| (ticket, self.commit)));
@@ -117,13 +117,13 @@ impl Raft {
     pub(crate) fn serve_reads(&mut self) {
         let membership = self.membership();
         let confirmed = |peer: &Progress| if peer.rollback.is_none() { peer.confirmed_round } else { 0 };
-        let round = self.quorum_reached(&membership, u64::MAX, confirmed);
-        self.out.reads.extend(self.role.lead_mut().reads.confirm(round));
+        let round = self.quorum_reached(self.role.expect_leader(), &membership, u64::MAX, confirmed);
+        self.out.reads.extend(self.role.expect_leader_mut().reads.confirm(round));
         self.set_read_timestamp();
     }
 
     /// Sets the timestamp for the reads answered in this turn: the timestamp that a new entry would get now.
     fn set_read_timestamp(&mut self) {
-        self.out.read_ms = self.entry_timestamp(self.wall_ms);
+        self.out.read_ms = self.entry_timestamp(self.role.expect_leader(), self.wall_ms);
     }
 }

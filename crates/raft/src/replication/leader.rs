@@ -6,7 +6,7 @@ use crate::quorum;
 use crate::raft::Raft;
 use crate::ready::{Fetch, FetchKind, Refusal};
 use crate::replication::progress::{Progress, ProgressState};
-use crate::role::RoleState;
+use crate::role::{Leader, RoleState};
 use crate::types::entry::{Entry, Membership, Payload};
 use crate::types::message::{Envelope, Message};
 use crate::types::{EntryId, Index, NodeId};
@@ -36,6 +36,20 @@ impl Raft {
         self.out.refused.push((ticket, refusal));
     }
 
+    /// Appends an entry of this leader, created when its wall clock showed `own_ms`. The timestamp is never lower than that of the entry
+    /// before: it is the only clock for `apply`, and must not run backwards when the leader changes.
+    pub(crate) fn append_as_leader(&mut self, payload: Payload, own_ms: u64) -> EntryId {
+        let leader = self.role.expect_leader();
+        let id = EntryId { term: self.hard_state.term, index: self.log.last.index.next() };
+        let timestamp_ms = self.entry_timestamp(leader, own_ms);
+        assert!(timestamp_ms >= self.log.last_timestamp_ms, "time never falls along the log");
+        let uptime_ms = leader.uptime_ms(self.lease_promises.clock_us);
+        assert!(uptime_ms >= self.log.last_uptime_ms, "the uptime never falls along the log");
+        let entry = Entry { id, timestamp_ms, uptime_ms, payload };
+        self.log.append(entry);
+        id
+    }
+
     /// The bytes of uncommitted entries, as they count against `max_uncommitted_bytes`.
     pub fn uncommitted_bytes(&self) -> usize {
         self.log.uncommitted_bytes()
@@ -51,11 +65,12 @@ impl Raft {
     /// The highest value that a quorum has reached: this leader has the value `own`, and `of` gives the value of each peer.
     pub(crate) fn quorum_reached<T: Copy + Default + Ord>(
         &self,
+        leader: &Leader,
         membership: &Membership,
         own: T,
         of: impl Fn(&Progress) -> T,
     ) -> T {
-        let peers = &self.role.lead().peers;
+        let peers = &leader.peers;
         let value =
             |voter| if voter == self.config.node { own } else { peers.get(&voter).map_or(T::default(), &of) };
         quorum::reached(membership, value)
@@ -63,16 +78,16 @@ impl Raft {
 
     /// The ticks since the leader last heard from a quorum. `own_ticks` is the value for the leader itself: 0 includes the leader in the quorum, and
     /// `u64::MAX` excludes it.
-    pub(crate) fn quorum_silent_ticks(&self, own_ticks: u64) -> u64 {
+    pub(crate) fn quorum_silent_ticks(&self, leader: &Leader, own_ticks: u64) -> u64 {
         let heard = |peer: &Progress| u64::MAX - peer.silent_ticks;
-        u64::MAX - self.quorum_reached(&self.membership(), u64::MAX - own_ticks, heard)
+        u64::MAX - self.quorum_reached(leader, &self.membership(), u64::MAX - own_ticks, heard)
     }
 
     /// Advances the leader's timers. Steps down without a quorum or if the disk hangs, and sends heartbeats when they are due.
     pub(crate) fn on_leader_tick(&mut self, elapsed: u64) {
         self.update_quorum_time();
         let timeout = self.config.election_timeout_ticks;
-        let leader = self.role.lead_mut();
+        let leader = self.role.expect_leader_mut();
         for peer in leader.peers.values_mut() {
             peer.silent_ticks = peer.silent_ticks.saturating_add(elapsed);
             // Forget the clock reading of a silent peer. Otherwise wrong readings could accumulate over time until they form a quorum.
@@ -90,12 +105,13 @@ impl Raft {
         let disk_hangs = leader.disk_silent_ticks >= timeout.saturating_mul(MAX_DISK_SILENT_TIMEOUTS);
         leader.heartbeat_elapsed_ticks = leader.heartbeat_elapsed_ticks.saturating_add(elapsed);
         let due = leader.heartbeat_elapsed_ticks >= self.config.heartbeat_ticks;
+        let leader = self.role.expect_leader();
         // Check-quorum (thesis 6.2): a leader that does not reach a quorum cannot serve clients, and the nodes that still hear it must be
         // free to elect another leader.
-        if self.quorum_silent_ticks(0) >= timeout {
+        if self.quorum_silent_ticks(leader, 0) >= timeout {
             return self.become_follower(None, "no quorum answered within the election timeout");
         }
-        self.check_leader_health(elapsed, disk_hangs && self.quorum_silent_ticks(u64::MAX) < timeout);
+        self.check_leader_health(elapsed, disk_hangs && self.quorum_silent_ticks(leader, u64::MAX) < timeout);
         // Check the role again, because `check_leader_health` may have made this leader step down.
         if let RoleState::Leader(leader) = &mut self.role {
             if due {
@@ -112,10 +128,15 @@ impl Raft {
     /// because the peer's later entries may come from a deposed leader (hashicorp/raft #695).
     pub(crate) fn broadcast_heartbeat(&mut self) {
         let (from, term, commit) = (self.config.node, self.hard_state.term, self.commit);
-        let (ms_as_leader, leader) = (self.ms_as_leader(), self.role.lead_mut());
+        let (now_us, promise_us) = (self.lease_promises.clock_us, self.promise_us());
+        let leader = self.role.expect_leader_mut();
         leader.heartbeat_elapsed_ticks = 0;
         leader.round = leader.round.checked_add(1).expect("rounds are never 2^64");
-        leader.clocks.timed_round.get_or_insert((leader.round, ms_as_leader));
+        let sent_ms = leader.elapsed_ms(now_us);
+        leader.clocks.timed_round.get_or_insert((leader.round, sent_ms));
+        if let Some(now_us) = now_us.filter(|_| promise_us > 0) {
+            leader.lease.on_round(leader.round, now_us, promise_us);
+        }
         let is_transferring = leader.transfer.is_some_and(|transfer| transfer.has_started);
         let requests_lease = self.config.lease.is_some() && !is_transferring;
         for (to, peer) in &leader.peers {
@@ -128,7 +149,6 @@ impl Raft {
                 Message::Heartbeat { commit: capped, round, requests_lease, last_acked, mac, rollback };
             self.out.messages.push(Envelope { from, to: *to, term, message });
         }
-        self.record_round_start();
         self.advance_transfer();
     }
 
@@ -202,13 +222,18 @@ impl Raft {
     /// with a later entry of the current term (thesis 3.6.2).
     pub(crate) fn advance_commit(&mut self) {
         let persisted = self.log.persisted();
-        let quorum_index = self.quorum_reached(&self.membership(), persisted, Progress::matched_for_quorum);
+        let quorum_index = self.quorum_reached(
+            self.role.expect_leader(),
+            &self.membership(),
+            persisted,
+            Progress::matched_for_quorum,
+        );
         assert!(quorum_index <= self.log.last.index, "no quorum holds more than the leader");
         let is_own = self.log.term_at(quorum_index) == Some(self.hard_state.term);
         if quorum_index > self.commit && is_own {
             self.commit_to(quorum_index);
             self.update_disk_lag();
-            self.role.lead_mut().health.uncommitted_ticks = 0;
+            self.role.expect_leader_mut().health.uncommitted_ticks = 0;
         }
     }
 
@@ -255,7 +280,7 @@ impl Raft {
 
     /// Sends `entries`, which must be the next ones for this peer.
     fn send_entries(&mut self, to: NodeId, entries: Vec<Entry>) {
-        let leader = self.role.lead_mut();
+        let leader = self.role.expect_leader_mut();
         let progress = leader.peers.get_mut(&to).expect("entries are sent to peers");
         let before = progress.next.prev();
         let prev = self.log.id_at(before).expect("the entry before the next one for a peer is in the log");

@@ -38,7 +38,7 @@ impl Raft {
     pub(crate) fn on_snapshot_received(&mut self, meta: SnapshotMeta) {
         let last = meta.last;
         assert!(meta.term >= last.term, "a snapshot is taken in the term of its last entry or later");
-        if self.refute_snapshot(&meta).is_some() {
+        if self.validate_snapshot(&meta).is_err() {
             self.out.refused_snapshot = Some(last);
             return;
         }

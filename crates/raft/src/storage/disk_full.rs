@@ -65,12 +65,15 @@ impl Raft {
 
     /// Gives up the leadership or the candidacy because the disk is full. A leader hands over if a successor is ready.
     fn step_down_for_full_disk(&mut self) {
-        let leads = matches!(self.role, RoleState::Leader(_));
-        if matches!(self.role, RoleState::Follower(_)) || leads && !self.is_paused() {
-            return;
-        }
+        let leader = match &self.role {
+            RoleState::Follower(_) => return,
+            RoleState::PreCandidate(_) | RoleState::Candidate(_) => {
+                return self.become_follower(None, DISK_FULL);
+            }
+            RoleState::Leader(leader) => leader,
+        };
         match self.choose_successor(None) {
-            Ok(to) if self.can_take_over(to) => self.yield_leadership(to, DISK_FULL),
+            Ok(to) if self.can_take_over(leader, to) => self.yield_leadership(to, DISK_FULL),
             Err(AdminRefusal::TransferInProgress { .. }) => {}
             // Become a follower at once. A candidate has no leadership to transfer. A leader does not wait for a successor to become ready, because
             // it cannot accept proposals while its disk is full.

@@ -156,20 +156,8 @@ impl Raft {
         mac(self.config.mac_key, [term.0, 0])
     }
 
-    /// Returns the reason to refuse a heartbeat if it is forged. A heartbeat counts as forged if both conditions hold:
-    /// - It claims that this node has acknowledged the entry `last_acked`, but the log lacks that entry.
-    /// - It carries a keyed hash (`mac` is not 0), but this node did not create that hash for `term`.
-    ///
-    /// The key of the hash is lost with the disk. So a node that is behind forgives the leader, and any node forgives the leaders of earlier terms.
-    pub(crate) fn refute_held(&self, term: Term, last_acked: EntryId, mac: u64) -> Option<&'static str> {
-        let may_be_for_old_disk = self.hard_state.rolled_back || term < self.hard_state.term;
-        let is_forged =
-            !may_be_for_old_disk && !self.agrees_at(last_acked) && mac != 0 && mac != self.mac(term);
-        is_forged.then_some("the sender names an acknowledgement that this node never gave")
-    }
-
     /// Whether this log holds the entry, or has compacted that part of the log.
-    fn agrees_at(&self, id: EntryId) -> bool {
+    pub(crate) fn agrees_at(&self, id: EntryId) -> bool {
         id.index <= self.log.base.index || self.log.term_at(id.index) == Some(id.term)
     }
 
@@ -212,7 +200,8 @@ impl Raft {
     /// Appends a no-op if a peer needs a new entry to rejoin and no proposal has supplied one. The leader calls this once for each tick, which
     /// bounds the entries that a faulty peer can cause.
     pub(crate) fn append_for_rejoin(&mut self) {
-        let (leader, last) = (self.role.lead(), self.log.last.index);
+        let Some(leader) = self.role.as_leader() else { return };
+        let last = self.log.last.index;
         let is_needed = leader
             .peers
             .values()

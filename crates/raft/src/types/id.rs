@@ -2,6 +2,7 @@
 
 use std::fmt;
 use std::hash::{Hash, Hasher};
+use std::str::FromStr;
 
 use crate::types::mac;
 
@@ -33,6 +34,35 @@ impl NodeId {
     /// The node id as an integer.
     pub const fn get(self) -> u64 {
         self.0
+    }
+}
+
+/// The error for a number or string that is not a valid [`NodeId`].
+#[derive(Copy, Clone, PartialEq, Eq, Debug, thiserror::Error)]
+#[error("a node id must be an integer from 1 to {MAX_NODE_ID}")]
+#[non_exhaustive]
+pub struct InvalidNodeId;
+
+impl TryFrom<u64> for NodeId {
+    type Error = InvalidNodeId;
+
+    fn try_from(number: u64) -> Result<NodeId, InvalidNodeId> {
+        NodeId::checked(number).ok_or(InvalidNodeId)
+    }
+}
+
+impl From<NodeId> for u64 {
+    fn from(node: NodeId) -> u64 {
+        node.0
+    }
+}
+
+/// Parses `3`, or `n3` as written by `Display`.
+impl FromStr for NodeId {
+    type Err = InvalidNodeId;
+
+    fn from_str(text: &str) -> Result<NodeId, InvalidNodeId> {
+        text.strip_prefix('n').unwrap_or(text).parse::<u64>().map_err(|_| InvalidNodeId)?.try_into()
     }
 }
 
@@ -222,14 +252,27 @@ impl ClusterId {
 
     /// Parses a cluster id of 32 hex digits.
     pub fn parse(text: &str) -> Option<ClusterId> {
-        let number = u128::from_str_radix(text, 16).ok().filter(|_| text.len() == 32)?;
-        Some(ClusterId(number.to_be_bytes()))
+        text.parse().ok()
+    }
+}
+
+/// The error for a string that is not a valid [`ClusterId`].
+#[derive(Copy, Clone, PartialEq, Eq, Debug, thiserror::Error)]
+#[error("a cluster id must be 32 hexadecimal digits")]
+#[non_exhaustive]
+pub struct InvalidClusterId;
+
+impl FromStr for ClusterId {
+    type Err = InvalidClusterId;
+
+    fn from_str(text: &str) -> Result<ClusterId, InvalidClusterId> {
+        hex::FromHex::from_hex(text).map(ClusterId).map_err(|_| InvalidClusterId)
     }
 }
 
 impl fmt::Display for ClusterId {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{:032x}", u128::from_be_bytes(self.0))
+        f.write_str(&hex::encode(self.0))
     }
 }
 
@@ -242,5 +285,29 @@ impl fmt::Debug for ClusterId {
 impl fmt::Debug for WriteNumber {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "w{}", self.0)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::{ClusterId, MAX_NODE_ID, NodeId};
+
+    #[test]
+    fn node_ids_parse_with_or_without_prefix() {
+        assert_eq!("3".parse(), Ok(NodeId::new(3)));
+        assert_eq!(NodeId::new(3).to_string().parse(), Ok(NodeId::new(3)));
+        for text in ["", "n", "0", "-1", "x3", &(MAX_NODE_ID + 1).to_string()] {
+            assert!(text.parse::<NodeId>().is_err(), "{text:?}");
+        }
+    }
+
+    #[test]
+    fn cluster_ids_are_exactly_32_hex_digits() {
+        let text = "000102030405060708090a0b0c0d0eff";
+        assert_eq!(text.parse::<ClusterId>().map(|id| id.to_string()).as_deref(), Ok(text));
+        // `u128::from_str_radix` would accept the sign.
+        for text in [&text[1..], &format!("+{}", &text[1..]), &format!("{text}0")] {
+            assert!(text.parse::<ClusterId>().is_err(), "{text:?}");
+        }
     }
 }

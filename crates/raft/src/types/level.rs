@@ -64,7 +64,10 @@ impl fmt::Display for Level {
 pub const MAX_ENGINE_LEVEL: u16 = 1;
 
 /// The cluster is at a feature level that this binary does not support.
-#[derive(Copy, Clone, PartialEq, Eq, Hash, Debug)]
+#[derive(Copy, Clone, PartialEq, Eq, Hash, Debug, thiserror::Error)]
+#[error(
+    "the cluster is at feature level {level}, but this binary supports at most {max_level}; start a newer binary (the data is intact)"
+)]
 pub struct LevelTooNew {
     /// The feature level of the cluster.
     pub level: Level,
@@ -81,16 +84,3 @@ impl LevelTooNew {
         if max_level.includes(level) { Ok(()) } else { Err(LevelTooNew { level, max_level }) }
     }
 }
-
-impl std::fmt::Display for LevelTooNew {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        let LevelTooNew { level, max_level } = self;
-        write!(
-            f,
-            "the cluster is at feature level {level}, and this binary understands {max_level} at most: start a newer binary; nothing is \
-             wrong with the disk"
-        )
-    }
-}
-
-impl std::error::Error for LevelTooNew {}

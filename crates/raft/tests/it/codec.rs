@@ -213,10 +213,10 @@ fn no_bytes_at_all_make_the_decoder_panic() {
         for _ in 0..=rng.below(4) {
             let position = rng.below(bytes.len());
             match rng.below(5) {
-                0 => bytes[position] = rng.bits().to_le_bytes()[0],
+                0 => bytes[position] = rng.next_u64().to_le_bytes()[0],
                 1 => bytes[position] ^= 1 << rng.below(8),
                 2 => bytes.truncate(position.max(1)),
-                3 => bytes.insert(position, rng.bits().to_le_bytes()[0]),
+                3 => bytes.insert(position, rng.next_u64().to_le_bytes()[0]),
                 _ => bytes.extend_from_within(position..),
             }
         }

@@ -98,7 +98,7 @@ fn run(seed: u64) -> Cluster {
 /// Limits so small that every window fills and entries are read back from the log.
 fn random_config(node: u64, rng: &mut TestRng) -> Config {
     Config {
-        seed: rng.bits(),
+        seed: rng.next_u64(),
         max_append_bytes: [1, 200, 100_000][rng.below(3)],
         max_inflight_appends: [1, 2, 100][rng.below(3)],
         max_inflight_bytes: [1, 500, 100_000][rng.below(3)],
@@ -124,18 +124,18 @@ fn one_event(cluster: &mut Cluster, storm: &Storm, rng: &mut TestRng) {
     let other = numbers[rng.below(numbers.len())];
     match rng.below(100) {
         0..55 => deliver_some(cluster, storm, rng),
-        55..74 => cluster.step(number, Input::Tick { elapsed: 1, wall_ms: rng.bits() % 1_000 }),
+        55..74 => cluster.step(number, Input::Tick { elapsed: 1, wall_ms: rng.next_u64() % 1_000 }),
         75..82 => {
             let inputs = (0..1 + rng.below(4)).map(|_| Input::Propose {
                 ticket: 0,
                 command: Bytes::from(vec![7; rng.below(100)]),
-                timestamp_ms: rng.bits() % 1_000,
+                timestamp_ms: rng.next_u64() % 1_000,
             });
             let inputs = inputs.collect();
             cluster.turn(number, inputs);
         }
         82..84 => {
-            let ticket = rng.bits();
+            let ticket = rng.next_u64();
             cluster.step(number, Input::ReadIndex { ticket });
         }
         84..92 => cluster.persist(number, 1 + rng.below(3)),

@@ -12,12 +12,14 @@ use crate::disk::Disk;
 /// locks are taken on the lower disk, so that no other process changes its files. Clones are cheap and share the same layer.
 ///
 /// Changes are kept in memory, in pages of 4 KiB. Opening a log needs few pages, because recovery only repairs the end of the log.
+#[derive(Debug)]
 pub struct Overlay<D: Disk> {
     lower: D,
     layer: Rc<RefCell<Layer<D::File>>>,
 }
 
 /// The changes that an `Overlay` keeps in memory.
+#[derive(Debug)]
 struct Layer<F> {
     /// The files that were opened, created, renamed or removed on this copy-on-write disk, by name. `None` means that the file was removed or renamed
     /// to another name.
@@ -27,6 +29,7 @@ struct Layer<F> {
 }
 
 /// One file of an `Overlay`: the file on the lower disk, and the pages that were written over it.
+#[derive(Debug)]
 struct OverlayPages<F> {
     /// The original file on the underlying disk. `None` for a new file, which exists only in memory.
     lower: Option<F>,
@@ -39,8 +42,10 @@ struct OverlayPages<F> {
 }
 
 /// An open file of an [`Overlay`].
+#[derive(Debug)]
 pub struct OverlayFile<F>(OverlayHandle<F>);
 
+#[derive(Debug)]
 enum OverlayHandle<F> {
     OverlayPages(Rc<OverlayPages<F>>),
     /// A locked file of the underlying disk. Closing the file releases the lock.

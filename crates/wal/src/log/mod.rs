@@ -59,6 +59,7 @@ impl<'a> From<&'a Write> for WriteRequest<'a> {
 }
 
 /// The write-ahead log of one node.
+#[derive(Debug)]
 pub struct Log<D: Disk> {
     /// Holds the lock of the data directory as long as the log is open.
     pub(crate) dir: DataDir<D>,

@@ -8,6 +8,7 @@ use crate::format::segment::SEGMENT_DIR;
 use crate::snapshot::file::SNAPSHOT_DIR;
 
 /// A data directory, locked against every other process until this value or the [`crate::Log`] that owns it is dropped.
+#[derive(Debug)]
 pub struct DataDir<D: Disk> {
     disk: D,
     /// Closing the file releases the lock.

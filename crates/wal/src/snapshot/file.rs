@@ -61,6 +61,7 @@ pub(crate) struct Header {
 }
 
 /// An open snapshot with a valid header. It stays readable when the file is removed.
+#[derive(Debug)]
 pub struct SnapshotFile<D: Disk> {
     disk: D,
     file: D::File,
@@ -215,6 +216,7 @@ impl<D: Disk + Clone> SnapshotFile<D> {
 
 /// Reads the state of a snapshot from beginning to end. An error of kind `InvalidData` means damage and holds the
 /// [`LogError`].
+#[derive(Debug)]
 pub struct SnapshotReader<D: Disk> {
     file: SnapshotFile<D>,
     next: u64,

@@ -13,6 +13,7 @@ use crate::log::read::read_chunk;
 use crate::snapshot::file::{Header, Origin, SNAPSHOT_DIR, SnapshotOptions, chain, file_name};
 
 /// An incomplete snapshot from a peer. There is at most one.
+#[derive(Debug)]
 pub struct IncomingSnapshot<D: Disk> {
     disk: D,
     file: D::File,

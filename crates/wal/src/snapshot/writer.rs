@@ -15,6 +15,7 @@ use crate::snapshot::file::{
 };
 
 /// A snapshot that is being written. The state is written to it as a stream; at most one chunk is in memory.
+#[derive(Debug)]
 pub struct SnapshotWriter<D: Disk> {
     disk: D,
     file: D::File,

@@ -155,7 +155,7 @@ fn a_configuration_whose_limits_do_not_fit_together_is_refused_with_what_to_do()
     for change in changes {
         let mut config = good.clone();
         change(&mut config);
-        let error = config.validate().expect_err("it does not fit");
+        let error = config.validate().expect_err("the config is invalid").to_string();
         assert!(error.to_string().contains("must be"), "{error}");
     }
 }

@@ -2,14 +2,10 @@
 //!
 //! An empty node cannot tell a first start from a lost disk, so it probes the other initial members:
 //!
-//! - If one of them belongs to a cluster, the node adopts that cluster. It starts as a voter only if its own incarnation is among the founders.
-//!   Otherwise it has lost its data, and rejoins as described in `storage/rollback.rs`.
+//! - If one of them belongs to a cluster, the node adopts that cluster. It starts as a voter only if its own incarnation is among the founders. Otherwise it has lost its data, and rejoins as a [rolled back](crate::entry::HardState::rolled_back) node.
 //! - If all of them are empty, the member with the lowest id (the coordinator) forms a cluster with a random id. The others adopt it.
 //!
-//! The coordinator asks every member twice. An incarnation never becomes empty again, so two equal answers from each member prove that all were
-//! empty at one moment between the two rounds (the "double collect" of Afek et al., *Atomic Snapshots of Shared Memory*, 1993). The second probe
-//! also makes the member discard replies that are still in flight, because they could carry the id of a cluster whose last disk is gone. So the
-//! initial members never hold two different cluster ids, however crashes and wiped disks interleave.
+//! The coordinator probes every member twice. An incarnation never becomes empty again, so two equal replies from each member prove that all were empty at one moment between the two rounds (the "double collect" of Afek et al., *Atomic Snapshots of Shared Memory*, 1993). The second probe also makes the member discard replies that are still in flight, because they could carry the id of a cluster whose last disk is gone. So the initial members never hold two different cluster ids, however crashes and wiped disks interleave.
 //!
 //! Only the outcome is persisted, and no peer hears of it before it is durable. A node that crashes earlier simply starts over.
 
@@ -23,7 +19,7 @@ use crate::types::{ClusterId, NodeId};
 pub struct ClusterRecord {
     /// The random id of the cluster.
     pub id: ClusterId,
-    /// The initial members, each with the [`fingerprint`] of the incarnation that confirmed the bootstrap. Empty on a node that was not told.
+    /// The initial members, each with the [`fingerprint`] of the incarnation that confirmed the bootstrap. Empty on a node that joined later.
     pub founders: BTreeMap<NodeId, u64>,
 }
 
@@ -39,12 +35,12 @@ impl ClusterRecord {
     }
 }
 
-/// The public name of an incarnation. The incarnation itself is the node's secret key.
+/// A public identifier for an incarnation. The incarnation itself doubles as the node's secret key.
 pub fn fingerprint(incarnation: u128) -> u64 {
     mac(incarnation, [u64::MAX, u64::MAX])
 }
 
-/// An empty node to another initial member: "do you belong to a cluster?"
+/// Sent by an empty node to another initial member: "do you belong to a cluster?"
 #[derive(Copy, Clone, PartialEq, Eq, Debug)]
 pub struct Probe {
     /// A hash of the sender's cluster token.
@@ -69,7 +65,7 @@ pub enum ProbeReply {
     Member(ClusterRecord),
     /// The node is persisting its cluster. Ask again.
     Busy,
-    /// The node has another cluster token or other initial members.
+    /// The node has a different cluster token or different initial members.
     Mismatch,
 }
 
@@ -125,12 +121,12 @@ struct Search {
     may_form: bool,
     /// The members that were seen empty, with their incarnations.
     empty: BTreeMap<NodeId, u64>,
-    /// The members that have answered the second probe. `None` until the coordinator has seen all members empty.
+    /// The members that have replied to the second probe. `None` until the coordinator has seen all members empty.
     confirmed: Option<BTreeSet<NodeId>>,
 }
 
 impl Bootstrap {
-    /// The protocol of a node whose data directory is empty.
+    /// Starts the protocol on a node whose data directory is empty.
     ///
     /// # Panics
     /// If the node is not among the initial members.
@@ -140,7 +136,7 @@ impl Bootstrap {
         Bootstrap(State::Searching(Search { config, round: 0, may_form: false, empty, confirmed: None }))
     }
 
-    /// The protocol of a node that already belongs to a cluster. It only answers probes.
+    /// Creates the state of a node that already belongs to a cluster. It only replies to probes.
     pub fn member(record: ClusterRecord) -> Bootstrap {
         Bootstrap(State::Member(record))
     }
@@ -163,7 +159,7 @@ impl Bootstrap {
         self.0 = State::Member(self.decision().expect("only a decision is persisted").clone());
     }
 
-    /// Permits this node to form a new cluster. The caller first leaves time for [`Bootstrap::on_inbound_connection`].
+    /// Allows this node to form a new cluster. The caller should first give an existing cluster time to connect ([`Bootstrap::on_inbound_connection`]).
     pub fn allow_forming(&mut self) {
         if let State::Searching(search) = &mut self.0 {
             search.may_form = true;
@@ -179,7 +175,7 @@ impl Bootstrap {
         Some(Probe { token: search.config.token, members, round: search.round, confirm })
     }
 
-    /// Answers a peer's probe.
+    /// Replies to a peer's probe.
     pub fn on_probe(&mut self, probe: &Probe) -> ProbeReply {
         let agrees = self.probe().is_some_and(|own| (own.token, own.members) == (probe.token, probe.members));
         match &mut self.0 {
@@ -218,8 +214,7 @@ impl Bootstrap {
 
     /// Handles a connection from a member of `cluster` that expects this node at this address.
     ///
-    /// If the caller is no initial member, the cluster has grown since this node's settings were written, and probes would miss it. Calls from
-    /// initial members are ignored, because their replies also tell whether this node is a founder.
+    /// If `from` is not an initial member, the cluster has grown since this node was configured, and probes might never reach it. Connections from initial members are ignored, because their replies also say whether this node is a founder.
     pub fn on_inbound_connection(&mut self, from: NodeId, cluster: ClusterId) {
         if let State::Searching(Search { config, .. }) = &self.0
             && !config.members.contains(&from)

@@ -1,42 +1,40 @@
-//! The binary form of entries, memberships and envelopes, for the log, the wire and the simulator.
+//! The binary encoding of entries, memberships and messages, shared by the log and the wire protocol.
 //!
-//! All numbers are little-endian. Every length is checked against the received bytes before memory is allocated, so memory use grows with the bytes
-//! received and not with the lengths that they claim. Commands are slices of the buffer in which they arrived.
+//! Integers are little-endian. Every length is checked against the input before anything is allocated, so a forged length cannot exhaust memory. Decoded commands are zero-copy slices of the input.
 //!
 //! ```text
-//! entry       kind u8 | term u64 | index u64 | timestamp_ms u64 | uptime_ms u64 | payload length u32 | payload
-//!             kind: 0 no-op (no payload), 1 command (its bytes), 2 membership
-//! membership  three lists of node ids, strictly rising: voters, outgoing voters, learners; each: count u16 | count × u64
-//!             promotions: count u16 | count × (learner u64 | the voter it replaces u64, 0: none), learners strictly rising
-//!             addresses: count u16 | count × (node u64 | length u16 | UTF-8), nodes strictly rising | highest id given u64
-//! envelope    format u8 (1) | kind u8 | from u64 | to u64 | term u64 | body by kind:
-//!             0 pre-vote request    last term u64 | last index u64        1 pre-vote response   granted u8
-//!             2 vote request        last term u64 | last index u64 | forced u8 | handed over u8 | round u64
-//!             3 vote response       granted u8 | wall_ms u64 (0: unknown)
-//!             4 append request      prev term u64 | prev index u64 | commit u64 | count u32 | entries
-//!             5 append response     matched u64
-//!             6 append rejected     prev u64 | hint term u64 | hint index u64
-//!             7 heartbeat           commit u64 | round u64 | asks_promise u8 |
-//!               held term u64 | held index u64 | seal u64 | loss u64 (0: none) | through term u64 | through index u64
-//!             8 heartbeat response  round u64 | standing | wall_ms u64 (0: unknown) | features 2 × u16 (both 0: unknown) |
-//!               promise_us u64 | loss u64 (0: none) | seal u64
-//!             9 timeout now         round u64
-//!             10 snapshot offer     last term u64 | last index u64
-//!             11 repair request     state is lost u8 | base term u64 | base index u64 | count u32 | count × (term u64 | index u64)
-//!             12 repair response    snapshot term u64 | snapshot index u64 | count u32 | entries
-//!             13 donation           prev term u64 | prev index u64 | count u32 | entries
-//! standing    priority u8 | ticks for a write u32 | flags u8
+//! id          term u64 | index u64
+//! entry       kind u8 | id | timestamp_ms u64 | uptime_ms u64 | payload length u32 | payload
+//!             kind: 0 no-op, 1 command, 2 membership
+//! entries     count u32 | count × entry
+//! nodes       count u16 | count × u64, strictly ascending
+//! membership  voters: nodes | outgoing voters: nodes | learners: nodes
+//!             | promotions: count u16 | count × (learner u64 | replaced voter u64, or 0)
+//!             | addresses: count u16 | count × (node u64 | length u16 | UTF-8)
+//!             | max_used_id u64 | reserved ids: nodes, only if bit 63 of max_used_id is set
+//! health      priority u8 | disk_ticks u32 | flags u8 (1 in_cooldown, 2 full, 4 may_vote)
+//! envelope    format u8 (1) | kind u8 | from u64 | to u64 | term u64 | body
+//!
+//! kind                   body
+//!  0 PreVoteRequest      last: id | two_voters u8
+//!  1 PreVoteResponse     granted u8
+//!  2 VoteRequest         last: id | two_voters u8 | forced u8 | transfer u8 | round u64
+//!  3 VoteResponse        granted u8 | wall_ms u64
+//!  4 AppendRequest       prev: id | commit u64 | entries
+//!  5 AppendResponse      matched u64
+//!  6 AppendRejected      prev u64 | hint: id
+//!  7 Heartbeat           commit u64 | round u64 | requests_lease u8 | last_acked: id | mac u64
+//!                        | rollback id u64, or 0 | rejoin_at: id
+//!  8 HeartbeatResponse   round u64 | health | wall_ms u64 | features 2 × u16 | promise_us u64
+//!                        | rollback_id u64 | mac u64
+//!  9 TimeoutNow          round u64
+//! 10 SnapshotOffer       last: id
+//! 11 RepairRequest       snapshot is lost u8 | lost_snapshot: id | count u32 | count × id
+//! 12 RepairResponse      snapshot: id | entries
+//! 13 VoteCatchUp         prev: id | entries
 //! ```
 //!
-//! Some fields in the table need an explanation:
-//! - `forced`: 1 if an operator or the old leader requested the election, 0 after an election timeout.
-//! - `handed over`: 1 if the election is part of a leadership transfer.
-//! - `last_acked`: the last entry that the follower has acknowledged in this term.
-//! - `mac`: a keyed hash from the follower. The leader sends it back as proof that the follower has answered in this term.
-//! - `rollback`: the random id with which a follower reports that it has lost acknowledged entries.
-//! - `through`: the entry that such a follower must hold before it counts in quorums again.
-//! - `health`: the follower's report on whether it could take over as leader.
-//! - `state is lost`: 1 if the sender has lost its snapshot. `base` is then the last entry that the sender has compacted.
+//! [`Message`] documents the fields. `forced`, `transfer` and `round` encode a [`CampaignReason`]: (0, 0, 0) for a timeout, (1, 0, 0) for an operator's request, and (1, 1, round) for a leadership transfer.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -50,7 +48,7 @@ use crate::types::level::Level;
 use crate::types::message::{CampaignReason, Envelope, Message, PeerHealth, Rollback};
 use crate::types::{EntryId, Index, MAX_NUMBER, NodeId, Term};
 
-/// Why bytes could not be decoded.
+/// The reason why decoding failed.
 #[derive(Copy, Clone, PartialEq, Eq, Debug, thiserror::Error)]
 pub enum DecodeError {
     /// The input ends before the encoded value is complete.
@@ -65,7 +63,7 @@ pub enum DecodeError {
 }
 
 impl Entry {
-    /// How many bytes `encode` writes.
+    /// The number of bytes that `encode` writes.
     pub fn encoded_len(&self) -> usize {
         ENTRY_HEADER_BYTES + self.payload.encoded_len()
     }
@@ -106,14 +104,14 @@ impl Entry {
         let mut payload = from.bytes(len)?;
         let payload = match kind {
             0 if payload.is_empty() => Payload::Noop,
-            0 => return Err(DecodeError::Invalid("the length of a no-op")),
+            0 => return Err(DecodeError::Invalid("no-op length")),
             1 => Payload::Command(payload),
             2 => {
                 let membership = Membership::decode(&mut payload)?;
                 Reader(&mut payload).end()?;
                 Payload::Membership(Arc::new(membership))
             }
-            _ => return Err(DecodeError::Invalid("the kind of an entry")),
+            _ => return Err(DecodeError::Invalid("entry kind")),
         };
         Ok(Entry { id, timestamp_ms, uptime_ms, payload })
     }
@@ -131,7 +129,7 @@ impl Payload {
 }
 
 impl Membership {
-    /// How many bytes `encode` writes.
+    /// The number of bytes that `encode` writes.
     pub fn encoded_len(&self) -> usize {
         let nodes = self.voters.len() + self.voters_outgoing.len() + self.learners.len();
         let addresses: usize = self.addresses.values().map(|address| 8 + 2 + address.len()).sum();
@@ -146,7 +144,7 @@ impl Membership {
     pub fn encode(&self, out: &mut BytesMut) {
         let put_len = |out: &mut BytesMut, len: usize, max_len: usize| {
             assert!(len <= max_len, "members and their addresses are bounded");
-            out.put_u16_le(u16::try_from(len).expect("the bounds fit 16 bits"));
+            out.put_u16_le(u16::try_from(len).expect("the limits fit in 16 bits"));
         };
         for list in [&self.voters, &self.voters_outgoing, &self.learners] {
             put_len(out, list.len(), MAX_ENCODED_MEMBERS);
@@ -181,16 +179,16 @@ impl Membership {
         let mut nodes = || Ok(from.by_node(|_| Ok(()))?.into_keys().collect::<BTreeSet<NodeId>>());
         let (voters, voters_outgoing, learners) = (nodes()?, nodes()?, nodes()?);
         if voters.is_empty() {
-            return Err(DecodeError::Invalid("the set of voters"));
+            return Err(DecodeError::Invalid("voter set"));
         }
         if !learners.is_disjoint(&voters) || !learners.is_disjoint(&voters_outgoing) {
-            return Err(DecodeError::Invalid("the set of learners"));
+            return Err(DecodeError::Invalid("learner set"));
         }
         let promotions = from.by_node(Reader::optional_node)?;
         let addresses = from.by_node(|from| {
             let len = usize::from(from.u16()?);
             if len > MAX_ADDRESS_BYTES {
-                return Err(DecodeError::Invalid("the length of an address"));
+                return Err(DecodeError::Invalid("address length"));
             }
             from.text(len)
         })?;
@@ -200,7 +198,7 @@ impl Membership {
         let reserved_ids =
             if has_reserved { from.by_node(|_| Ok(()))?.into_keys().collect() } else { BTreeSet::new() };
         if max_used_id > MAX_NUMBER || has_reserved && reserved_ids.is_empty() {
-            return Err(DecodeError::Invalid("the highest id given"));
+            return Err(DecodeError::Invalid("highest node id"));
         }
         let membership = Membership {
             voters,
@@ -211,7 +209,7 @@ impl Membership {
             max_used_id,
             reserved_ids,
         };
-        if membership.is_valid() { Ok(membership) } else { Err(DecodeError::Invalid("a membership")) }
+        if membership.is_valid() { Ok(membership) } else { Err(DecodeError::Invalid("membership")) }
     }
 }
 
@@ -232,12 +230,12 @@ impl Envelope {
             Message::VoteRequest { last, reason, two_voters } => {
                 put_id(out, *last);
                 out.put_u8(u8::from(*two_voters));
-                let (forced, handed_over, round) = match reason {
+                let (forced, transfer, round) = match reason {
                     CampaignReason::ElectionTimeout => (0, 0, 0),
                     CampaignReason::Operator => (1, 0, 0),
                     CampaignReason::Transfer { round } => (1, 1, *round),
                 };
-                out.put_slice(&[forced, handed_over]);
+                out.put_slice(&[forced, transfer]);
                 out.put_u64_le(round);
             }
             Message::PreVoteResponse { granted } => out.put_u8(u8::from(*granted)),
@@ -280,7 +278,9 @@ impl Envelope {
             Message::RepairRequest { wanted, lost_snapshot } => {
                 out.put_u8(u8::from(lost_snapshot.is_some()));
                 put_id(out, lost_snapshot.unwrap_or(EntryId::ZERO));
-                out.put_u32_le(u32::try_from(wanted.len()).expect("a question is bounded below 2^32"));
+                out.put_u32_le(
+                    u32::try_from(wanted.len()).expect("a repair request has fewer than 2^32 ids"),
+                );
                 wanted.iter().for_each(|id| put_id(out, *id));
             }
             Message::RepairResponse { entries, snapshot: id }
@@ -298,7 +298,7 @@ impl Envelope {
     pub fn decode(bytes: &mut Bytes) -> Result<Envelope, DecodeError> {
         let mut reader = Reader(bytes);
         if reader.u8()? != ENVELOPE_FORMAT {
-            return Err(DecodeError::Invalid("the format of an envelope"));
+            return Err(DecodeError::Invalid("envelope format"));
         }
         let (kind, from, to, term) = (reader.u8()?, reader.node()?, reader.node()?, reader.term()?);
         let message = reader.message(kind)?;
@@ -334,15 +334,15 @@ pub fn put_id(out: &mut BytesMut, id: EntryId) {
 
 fn put_entries(out: &mut BytesMut, entries: &[Entry]) {
     out.reserve(4 + entries.iter().map(Entry::encoded_len).sum::<usize>());
-    out.put_u32_le(u32::try_from(entries.len()).expect("a message is bounded in bytes below 2^32"));
+    out.put_u32_le(u32::try_from(entries.len()).expect("a message has fewer than 2^32 entries"));
     entries.iter().for_each(|entry| entry.encode(out));
 }
 
-/// Reads values from the front of received bytes. Each method fails if the bytes end too early or the value is not valid.
+/// A cursor over untrusted bytes. Every method fails with a [`DecodeError`] if the input ends early or the value is out of range.
 #[derive(Debug)]
 pub struct Reader<'a>(pub &'a mut Bytes);
 
-#[expect(clippy::missing_errors_doc, reason = "the type says when its methods fail")]
+#[expect(clippy::missing_errors_doc, reason = "documented on the type")]
 impl Reader<'_> {
     fn array<const LEN: usize>(&mut self) -> Result<[u8; LEN], DecodeError> {
         let array = *self.0.first_chunk().ok_or(DecodeError::Truncated)?;
@@ -375,7 +375,7 @@ impl Reader<'_> {
         match self.u8()? {
             0 => Ok(false),
             1 => Ok(true),
-            _ => Err(DecodeError::Invalid("a boolean")),
+            _ => Err(DecodeError::Invalid("boolean")),
         }
     }
 
@@ -387,12 +387,12 @@ impl Reader<'_> {
 
     /// Reads a term: a `u64` of at most `MAX_NUMBER`.
     pub fn term(&mut self) -> Result<Term, DecodeError> {
-        self.number("a term").map(Term)
+        self.number("term").map(Term)
     }
 
     /// Reads a log index: a `u64` of at most `MAX_NUMBER`.
     pub fn index(&mut self) -> Result<Index, DecodeError> {
-        self.number("an index").map(Index)
+        self.number("index").map(Index)
     }
 
     /// Reads the id of an entry: its term, then its index.
@@ -404,13 +404,13 @@ impl Reader<'_> {
     pub fn optional_node(&mut self) -> Result<Option<NodeId>, DecodeError> {
         match self.u64()? {
             0 => Ok(None),
-            number => NodeId::checked(number).map(Some).ok_or(DecodeError::Invalid("a node id")),
+            number => NodeId::checked(number).map(Some).ok_or(DecodeError::Invalid("node id")),
         }
     }
 
     /// Reads a node id. Fails if it is 0 or too large.
     pub fn node(&mut self) -> Result<NodeId, DecodeError> {
-        self.optional_node()?.ok_or(DecodeError::Invalid("a node id"))
+        self.optional_node()?.ok_or(DecodeError::Invalid("node id"))
     }
 
     /// Reads `len` bytes without copying them.
@@ -420,12 +420,12 @@ impl Reader<'_> {
 
     /// Reads a UTF-8 string of `len` bytes.
     pub fn text(&mut self, len: usize) -> Result<String, DecodeError> {
-        String::from_utf8(self.bytes(len)?.into()).map_err(|_| DecodeError::Invalid("a text"))
+        String::from_utf8(self.bytes(len)?.into()).map_err(|_| DecodeError::Invalid("UTF-8 string"))
     }
 
     /// Reads the length of a list whose items take at least `each` bytes. Fails if too few bytes remain for that many items.
     pub fn len_u32(&mut self, each: usize) -> Result<usize, DecodeError> {
-        let len = usize::try_from(self.u32()?).map_err(|_| DecodeError::Invalid("a length"))?;
+        let len = usize::try_from(self.u32()?).map_err(|_| DecodeError::Invalid("length"))?;
         if self.0.len() < len.saturating_mul(each) { Err(DecodeError::Truncated) } else { Ok(len) }
     }
 
@@ -450,13 +450,13 @@ impl Reader<'_> {
     ) -> Result<BTreeMap<NodeId, T>, DecodeError> {
         let len = usize::from(self.u16()?);
         if len > MAX_ENCODED_MEMBERS {
-            return Err(DecodeError::Invalid("the number of members"));
+            return Err(DecodeError::Invalid("member count"));
         }
         let mut items = BTreeMap::new();
         for _ in 0..len {
             let node = self.node()?;
             if items.last_key_value().is_some_and(|(last, _)| *last >= node) {
-                return Err(DecodeError::Invalid("the order of members"));
+                return Err(DecodeError::Invalid("member order"));
             }
             items.insert(node, item(self)?);
         }
@@ -473,11 +473,11 @@ impl Reader<'_> {
             1 => Message::PreVoteResponse { granted: self.bool()? },
             2 => {
                 let (last, two_voters) = (self.id()?, self.bool()?);
-                let reason = match (self.bool()?, self.bool()?, self.number("a round")?) {
+                let reason = match (self.bool()?, self.bool()?, self.number("round")?) {
                     (false, false, 0) => CampaignReason::ElectionTimeout,
                     (true, false, 0) => CampaignReason::Operator,
                     (true, true, round) => CampaignReason::Transfer { round },
-                    _ => return Err(DecodeError::Invalid("the reason for an election")),
+                    _ => return Err(DecodeError::Invalid("campaign reason")),
                 };
                 Message::VoteRequest { last, reason, two_voters }
             }
@@ -490,45 +490,45 @@ impl Reader<'_> {
             6 => Message::AppendRejected { prev: self.index()?, hint: self.id()? },
             7 => Message::Heartbeat {
                 commit: self.index()?,
-                round: self.number("a round")?,
+                round: self.number("round")?,
                 requests_lease: self.bool()?,
                 last_acked: self.id()?,
                 mac: self.u64()?,
-                rollback: match (self.number("a loss")?, self.id()?) {
+                rollback: match (self.number("rollback id")?, self.id()?) {
                     (0, EntryId::ZERO) => None,
-                    (0, _) => return Err(DecodeError::Invalid("the end of a loss")),
+                    (0, _) => return Err(DecodeError::Invalid("rejoin entry")),
                     (id, rejoin_at) => Some(Rollback { id, rejoin_at }),
                 },
             },
             8 => Message::HeartbeatResponse {
-                round: self.number("a round")?,
+                round: self.number("round")?,
                 health: self.health_report()?,
                 wall_ms: self.u64()?,
                 features: Level::from_bytes(self.u32()?.to_le_bytes()),
-                promise_us: self.number("a promise")?,
-                rollback_id: self.number("a loss")?,
+                promise_us: self.number("lease promise")?,
+                rollback_id: self.number("rollback id")?,
                 mac: self.u64()?,
             },
-            9 => Message::TimeoutNow { round: self.number("a round")? },
+            9 => Message::TimeoutNow { round: self.number("round")? },
             10 => Message::SnapshotOffer { last: self.id()? },
             11 => {
                 let lost_snapshot = match (self.bool()?, self.id()?) {
                     (true, rolled_back) => Some(rolled_back),
                     (false, EntryId::ZERO) => None,
-                    (false, _) => return Err(DecodeError::Invalid("the place of a state that is not lost")),
+                    (false, _) => return Err(DecodeError::Invalid("lost snapshot id")),
                 };
                 Message::RepairRequest { wanted: self.list(16, Reader::id)?, lost_snapshot }
             }
             12 => Message::RepairResponse { snapshot: self.id()?, entries: self.entries()? },
             13 => Message::VoteCatchUp { prev: self.id()?, entries: self.entries()? },
-            _ => return Err(DecodeError::Invalid("the kind of a message")),
+            _ => return Err(DecodeError::Invalid("message kind")),
         })
     }
 
     fn health_report(&mut self) -> Result<PeerHealth, DecodeError> {
         let (priority, disk_ticks, flags) = (self.u8()?, self.u32()?, self.u8()?);
         if priority > MAX_PRIORITY || flags > 7 {
-            return Err(DecodeError::Invalid("how fit a node is to lead"));
+            return Err(DecodeError::Invalid("peer health"));
         }
         let [in_cooldown, full, may_vote] = [1, 2, 4].map(|flag| flags & flag != 0);
         Ok(PeerHealth { priority, disk_ticks, in_cooldown, full, may_vote })

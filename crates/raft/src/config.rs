@@ -1,66 +1,61 @@
-//! All limits of the protocol with their units, and the check that they fit together.
+//! Protocol settings. Durations are in ticks, whose length the caller chooses, unless a name says otherwise.
 
 use std::collections::BTreeMap;
 
 use crate::types::NodeId;
 use crate::types::level::Level;
 
-/// The protocol settings of one node. [`Config::validate`] checks that they fit together.
+/// The protocol settings of one node.
+///
+/// Start from [`Config::new`] and check the result with [`Config::validate`].
 #[derive(Clone, PartialEq, Eq, Hash, Debug)]
 pub struct Config {
     /// The id of this node.
     pub node: NodeId,
-    /// The addresses of members from this node's settings. As the leader it adds them to each membership that it creates.
+    /// Peer addresses from this node's configuration. A leader copies them into each membership that it creates. Default: empty.
     pub addresses: BTreeMap<NodeId, String>,
-    /// Seed of the generator that spreads election timeouts. With [`NO_JITTER_SEED`] all timeouts have the same length.
+    /// Seeds the randomized election timeouts; must differ between nodes. Default: the node id. See also [`NO_JITTER_SEED`].
     pub seed: u64,
-    /// The election timeout in ticks. A node that hears no leader waits this long, plus a random delay of up to one more timeout, before it campaigns
-    /// (thesis 3.4).
+    /// How long a follower waits for the leader before it campaigns. The actual timeout is random, between one and two times this value (thesis 3.4). Lower values detect failures sooner but risk spurious elections (thesis 9.2). Default: 1,000.
     pub election_timeout_ticks: u64,
-    /// The leader sends a heartbeat at least this often.
+    /// The maximum interval between heartbeats. At most half the election timeout. Default: 100.
     pub heartbeat_ticks: u64,
-    /// The maximum total size of the entries in one append message, in bytes. A single larger entry is still sent.
+    /// The maximum size of the entries in one append request. A single larger entry is still sent. Default: 1 MiB.
     pub max_append_bytes: usize,
-    /// How many append messages to one peer may be unanswered.
+    /// The maximum number of unacknowledged append requests per follower (thesis 10.2.2). Default: 256.
     pub max_inflight_appends: usize,
-    /// The maximum bytes of entries that the leader may have sent to one peer without an acknowledgement.
+    /// The maximum size of the unacknowledged entries per follower. Replication throughput is at most this much per round trip. Default: 16 MiB.
     pub max_inflight_bytes: usize,
-    /// How many bytes of entries the leader may hold uncommitted before it refuses proposals as `Overloaded`.
+    /// The size of uncommitted entries at which the leader refuses proposals as [`Overloaded`](crate::ready::Refusal::Overloaded). Default: 64 MiB.
     pub max_uncommitted_bytes: usize,
-    /// The largest command, in bytes.
+    /// The maximum size of a command. Default: 1 MiB.
     pub max_command_bytes: usize,
-    /// The size limit of the window, the cache of recent entries in memory, in bytes.
+    /// The target size of the window, the in-memory cache of recent entries. Older entries are read back from disk. Default: 64 MiB.
     pub max_window_bytes: usize,
-    /// How many reads may wait for their heartbeat round.
+    /// The maximum number of reads waiting for a heartbeat round. Default: 65,536.
     pub max_reads_len: usize,
-    /// Enables donations: a voter sends a candidate the entries that the candidate's log lacks, and the candidate appends them. Only tests disable
-    /// donations. Without them, some failures would leave the cluster unable to elect a leader.
+    /// Whether voters send a candidate the entries it is missing instead of refusing it (ADR 22). Without this, some partial partitions leave the cluster leaderless. Only tests turn it off. Default: true.
     pub vote_catch_up: bool,
-    /// How much this node is preferred as the leader, from 0 to [`MAX_PRIORITY`]. The leadership moves to a fit voter of higher priority
-    /// once the cluster is stable. A node of priority 0 leads only if no other node can, and only as long as necessary.
+    /// How strongly this node is preferred as leader, from 0 to [`MAX_PRIORITY`] (the default). Once the cluster is stable, leadership moves to a healthy voter with a higher priority. A node with priority 0 leads only while no other node can.
     pub priority: u8,
-    /// How far the timestamp of an entry may differ from the wall clocks of a quorum, in milliseconds. Only the expiry of replicated data
-    /// depends on it.
+    /// How far an entry's timestamp may be from the wall clocks of a quorum. Raft's safety does not depend on it. Default: 1,000.
     pub max_clock_skew_ms: u64,
-    /// The feature level that this binary supports, sent to the leader in each heartbeat response. The protocol only carries the number.
+    /// The highest feature level that this binary supports. Reported to the leader, but not interpreted by this crate. Default: [`Level::FIRST`].
     pub features: Level,
-    /// The longest time, in ticks, that a newly started node waits for the other voters to accept its connections before it votes (`storage/rollback.rs`).
+    /// How long a restarted node waits for the other voters to accept its connections before it votes anyway. This gives them time to detect a [rollback](crate::entry::HardState::rolled_back). At most the election timeout. Default: 0.
     pub startup_grace_ticks: u64,
-    /// The secret key from this node's data directory. The node uses it to create and verify keyed hashes ([`mac`](crate::types::mac)).
+    /// The secret key of this node's data directory, for [MACs](crate::mac). Default: 0, which is only suitable for tests.
     pub mac_key: u128,
-    /// Leases, with which a leader answers reads without a heartbeat round (thesis 6.4.1). `None`: every read waits for a round, and this
-    /// node gives no promises to leaders.
+    /// Enables lease reads (thesis 6.4.1). With `None`, the default, every read needs a heartbeat round and this node makes no lease promises.
     pub lease: Option<LeaseConfig>,
 }
 
-/// The settings of leases.
+/// Settings for lease reads.
 #[derive(Copy, Clone, PartialEq, Eq, Hash, Debug)]
 pub struct LeaseConfig {
-    /// For how many microseconds, by its own clock, a node refuses to vote after a heartbeat and after each start. Keep it at or below the
-    /// shortest election timeout, or elections are delayed.
+    /// How long a node refuses to vote after each heartbeat and after a restart, in microseconds of its own clock. A value above the election timeout delays elections.
     pub promise_us: u64,
-    /// By how many percent the clock of one node may run faster than that of another. If the difference is larger, a read may miss the
-    /// newest writes; nothing else is affected.
+    /// How much faster one node's clock may run than another's, from 1 to 100 percent. If clocks drift more than this, lease reads may be stale; writes are unaffected.
     pub max_clock_drift_percent: u64,
 }
 
@@ -77,7 +72,6 @@ impl LeaseConfig {
         u64::try_from(by_own_clock).unwrap_or(u64::MAX).saturating_sub(MARGIN_US)
     }
 
-    /// Whether the settings are valid.
     pub(crate) fn is_valid(&self) -> bool {
         (1..=MAX_DRIFT_PERCENT).contains(&self.max_clock_drift_percent)
             && self.promise_us <= MAX_PROMISE_US
@@ -86,7 +80,7 @@ impl LeaseConfig {
 }
 
 impl Config {
-    /// The defaults for a node. They assume ticks of about a millisecond.
+    /// The default settings for `node`, chosen for ticks of about a millisecond.
     pub fn new(node: NodeId) -> Config {
         Config {
             node,
@@ -117,46 +111,39 @@ impl Config {
         Config { lease: Some(LeaseConfig { promise_us, max_clock_drift_percent }), ..self }
     }
 
-    /// A disk counts as slow if a write takes at least this many ticks and other disks are faster. Smaller differences are no reason to move
-    /// the leadership.
+    /// The write latency from which a disk may count as slow. Anything less does not justify moving leadership.
     pub(crate) fn slow_disk_ticks(&self) -> u64 {
         (self.heartbeat_ticks / 4).max(MIN_SLOW_DISK_TICKS)
     }
 
-    /// Checks that the limits fit together.
+    /// Checks that the settings are in range and consistent.
     ///
     /// # Errors
-    /// One sentence about the first limit that does not fit: the wrong value, and what to do.
+    /// Names the first invalid setting.
     pub fn validate(&self) -> Result<(), InvalidConfig> {
         let rules = [
             (self.heartbeat_ticks >= 1, "heartbeat_ticks must be at least 1"),
             (
                 self.election_timeout_ticks >= self.heartbeat_ticks.saturating_mul(2),
-                "election_timeout_ticks must be at least twice heartbeat_ticks: one lost heartbeat must not start an election",
+                "election_timeout_ticks must be at least twice heartbeat_ticks, so that one lost heartbeat does not start an election",
             ),
-            (
-                self.election_timeout_ticks <= MAX_TIMEOUT_TICKS,
-                "election_timeout_ticks must be at most 2^40: sums of timeouts must not wrap",
-            ),
+            (self.election_timeout_ticks <= MAX_TIMEOUT_TICKS, "election_timeout_ticks must be at most 2^40"),
             (
                 self.startup_grace_ticks <= self.election_timeout_ticks,
-                "greeting_ticks must be at most election_timeout_ticks: a node that stands for election has waited",
+                "startup_grace_ticks must be at most election_timeout_ticks",
             ),
             (self.max_append_bytes >= 1, "max_append_bytes must be at least 1"),
             (self.max_inflight_appends >= 1, "max_inflight_appends must be at least 1"),
             (self.max_inflight_bytes >= 1, "max_inflight_bytes must be at least 1"),
             (self.max_uncommitted_bytes >= 1, "max_uncommitted_bytes must be at least 1"),
-            (
-                u32::try_from(self.max_command_bytes).is_ok(),
-                "max_command_bytes must be below 2^32: the length of a command is written in 32 bits",
-            ),
+            (u32::try_from(self.max_command_bytes).is_ok(), "max_command_bytes must be below 2^32"),
             (self.max_window_bytes >= 1, "max_window_bytes must be at least 1"),
             (self.max_reads_len >= 1, "max_reads_len must be at least 1"),
             (self.priority <= MAX_PRIORITY, "priority must be between 0 and 100"),
             (self.max_clock_skew_ms >= 1, "max_clock_skew_ms must be at least 1"),
             (
                 self.lease.is_none_or(|lease| lease.is_valid()),
-                "a lease needs a bound on clock drift of 1 to 100 percent, and a promise of more than 2 ms and at most an hour",
+                "a lease needs a maximum clock drift of 1 to 100 percent and a promise of between 2 ms and one hour",
             ),
         ];
         match rules.iter().find(|(holds, _)| !holds) {
@@ -166,20 +153,19 @@ impl Config {
     }
 }
 
-/// A seed that turns randomness off: the generator always returns 0. The simulator's state explorer uses it, so that equal Raft states do not differ
-/// in their generators. Do not use it in a real cluster: the nodes would campaign at the same time again and again.
+/// A seed that disables the randomization of election timeouts, so that the model checker does not see different states that differ only in their generator. Never use it in a real cluster: votes would split repeatedly.
 pub const NO_JITTER_SEED: u64 = u64::MAX;
 
 /// The highest priority, which is also the default.
 pub const MAX_PRIORITY: u8 = 100;
 
-/// The upper limit of the election timeout, in ticks. It is much larger than any real timeout, but small multiples of it still fit into a `u64`.
+/// Far above any real timeout, and low enough that small multiples cannot overflow.
 const MAX_TIMEOUT_TICKS: u64 = 1 << 40;
-/// A safety margin for the rounding of clocks, in microseconds. It is subtracted from each lease.
+/// Subtracted from each lease to allow for clock rounding.
 const MARGIN_US: u64 = 1_000;
-/// The largest drift that makes sense: one clock runs twice as fast as another.
+/// One clock runs twice as fast as another.
 const MAX_DRIFT_PERCENT: u64 = 100;
-/// The upper limit of `LeaseConfig::promise_us`: one hour. A node does not vote for `promise_us` after each start.
+/// One hour. A restarted node cannot vote for this long.
 const MAX_PROMISE_US: u64 = 3_600_000_000;
 /// The lowest threshold for a slow disk. Even a fast write can measure one tick, if it begins at the end of a tick.
 const MIN_SLOW_DISK_TICKS: u64 = 2;

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use crate::types::entry::Membership;
 use crate::types::{EntryId, Index, NodeId, Term};
 
-/// An event in the protocol, reported for logging, metrics and the golden test scripts.
+/// A notable change in a node's state, for logs, metrics and tests. Events are informational: the protocol does not depend on how the caller handles them.
 #[derive(Clone, PartialEq, Eq, Hash, Debug)]
 pub enum RaftEvent {
     /// The leader refuses connections, so the node no longer regards it as alive.
@@ -15,9 +15,9 @@ pub enum RaftEvent {
     },
     /// The node has started a pre-vote for the given term.
     PreVoteStarted(Term),
-    /// The node stands for election in this term.
+    /// The node became a candidate in this term.
     ElectionStarted(Term),
-    /// The node leads this term.
+    /// The node won the election for this term.
     BecameLeader(Term),
     /// The node stopped leading.
     SteppedDown {
@@ -26,11 +26,11 @@ pub enum RaftEvent {
         /// Why the leader stepped down, as text for the operator.
         reason: &'static str,
     },
-    /// The node follows this leader.
+    /// The node learned who the leader is.
     BecameFollower {
-        /// The term of the leader that the node now follows.
+        /// The current term.
         term: Term,
-        /// The leader that the node now follows.
+        /// The leader of that term.
         leader: NodeId,
     },
     /// The membership that this node uses has changed. The new membership may not be committed yet.
@@ -52,11 +52,11 @@ pub enum RaftEvent {
         /// The last entry of the candidate's log now.
         through: EntryId,
     },
-    /// The leader has started a leadership transfer on its own decision.
+    /// The leader started a leadership transfer on its own initiative.
     AutoTransferStarted {
         /// The node that is to become the leader.
         to: NodeId,
-        /// Why the leader hands over, as text for the operator.
+        /// Why, as text for the operator.
         reason: &'static str,
     },
     /// The leader gives up its lease because of a leadership transfer.
@@ -70,14 +70,14 @@ pub enum RaftEvent {
     },
     /// The successor did not take over in time. The old leader continues to lead.
     TransferAborted {
-        /// The node that failed to take over the leadership.
+        /// The node that failed to take over leadership.
         to: NodeId,
     },
-    /// The disk is full. This node takes no entries and does not lead until there is free space.
+    /// The disk is full. The node neither accepts entries nor leads until space is available.
     WritesPaused,
-    /// The pause for a full disk has ended: the node takes entries again.
+    /// The node accepts entries again after a full disk.
     WritesResumed,
-    /// A newer leader's log replaced the entries from this index on. Never at or below the commit index.
+    /// Entries were removed because they conflict with the leader's log. They were never committed.
     LogTruncated {
         /// The first entry that was removed.
         from: Index,
@@ -87,7 +87,7 @@ pub enum RaftEvent {
         /// The last entry that the snapshot covers.
         last: EntryId,
     },
-    /// The disk has lost entries. This node asks its peers for those entries, and does not stand for election meanwhile.
+    /// Entries on disk are damaged. The node requests them from its peers, and does not campaign meanwhile.
     DamageDetected {
         /// The number of lost entries.
         entries: u64,
@@ -116,18 +116,16 @@ pub enum RaftEvent {
         /// The peer that sent the intact entries.
         from: NodeId,
     },
-    /// All damage is repaired: the replacements are on the disk, or a snapshot that covers the damage is being written. If the power fails
-    /// before that write is durable, the next start finds the damage again and reports it.
+    /// All damage is repaired: the replacements are on the disk, or a snapshot that covers the damage is being written. If the power fails before that write is durable, the next startup finds the damage again and reports it.
     RepairCompleted,
-    /// This node holds less than it acknowledged, because its data directory is an older copy. It neither votes nor counts until it has caught
-    /// up.
+    /// The data directory is an older copy, so the node has lost data that it acknowledged. It neither votes nor counts toward quorums until it has rejoined.
     RollbackDetected {
         /// The last entry that the node still holds.
         last: EntryId,
     },
-    /// This node was behind, and now holds again all entries that it may have acknowledged.
+    /// A rolled back node again has every entry that it may have acknowledged, and counts as a member.
     Rejoined {
-        /// The entry up to which this node had to catch up: the first entry that the leader appended after it learned of the loss.
+        /// The entry that it had to reach: the first one appended after the leader learned of the rollback.
         through: EntryId,
     },
     /// A member's wall clock now differs from the quorum's time by more than the allowed skew, or has become correct again.
@@ -140,7 +138,7 @@ pub enum RaftEvent {
         /// Whether the clock skew exceeds `Config::max_clock_skew_ms`.
         exceeds_limit: bool,
     },
-    /// A message was dropped because no correct peer sends it.
+    /// A message was dropped because no correct peer could have sent it.
     InvalidMessage {
         /// The sender of the dropped message.
         from: NodeId,

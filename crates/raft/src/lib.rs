@@ -1,76 +1,50 @@
-//! quorate-raft: the Raft protocol as a pure state machine.
+//! The Raft consensus protocol as a deterministic state machine.
 //!
-//! The core **knows nothing of** time, disks, sockets, threads, or the meaning of a command. Its inputs are ticks, messages and the results of disk
-//! writes. Its outputs are messages, disk writes and permissions to apply entries. The same inputs always give the same outputs, so the simulator can
-//! test the production code.
+//! This crate does no I/O and has no clock or threads. The caller feeds a [`Raft`] with [`Input`]s (ticks, messages, completed disk writes) and carries out the [`Ready`] that it gets back (messages to send, data to persist, entries to apply). The same inputs always produce the same outputs, so the simulator and the model checker run exactly the code that ships. See [`Raft`] for an example.
 //!
-//! # The protocol in one page
+//! Throughout the crate, "thesis 3.5" refers to that section of Diego Ongaro's *Consensus: Bridging Theory and Practice* (Stanford, 2014), and "ADR 37" to a record in `docs/adr`. Names follow the thesis and etcd-io/raft where they have one.
 //!
-//! Section numbers refer to Diego Ongaro's thesis, "Consensus: Bridging Theory and Practice" (2014).
+//! # Raft on one page
 //!
-//! *Terms (3.3).* Time is divided into terms, each with at most one leader. A node that sees a newer term adopts it. If a request carries an old
-//! term, the receiver replies with its newer term. A node writes its term and vote to disk before another node may rely on them.
+//! **Terms (3.3).** Time is divided into terms, each with at most one leader. Every message carries a term. A node that sees a higher one adopts it and becomes a follower, and a request with a lower one is rejected.
 //!
-//! *Elections (3.4, 3.6.1, 9.6, 6.2).* If a follower hears from no leader for a random time, it first asks the voters whether it would win
-//! (pre-vote). Only then does it raise the term, vote for itself and ask for votes. A node votes once per term, and only for a candidate whose log is
-//! at least as new as its own. It ignores candidates while it hears from a leader.
+//! **Elections (3.4, 3.6.1).** A follower that hears from no leader for a randomized timeout first checks that it could win (pre-vote, 9.6). It then increments its term and requests votes. A node votes at most once per term, and only for a candidate whose log is at least as up-to-date as its own. Any two quorums overlap, so the winner has every committed entry. A leader that loses contact with a quorum steps down (check-quorum, 6.2).
 //!
-//! A follower whose leader refuses connections starts its pre-vote at once, because the leader's process has probably died (`election/failover.rs`).
+//! **Replication (3.5).** Only the leader creates entries. Each append request names the entry that precedes the new ones, and a follower rejects it unless it has that entry. By induction, two logs that share an entry are identical up to it (Log Matching). After a rejection the leader probes backwards until the logs match, and then pipelines appends (10.2.2). A follower only ever truncates entries that conflict with the leader's.
 //!
-//! A leader steps down if no quorum has answered for an election timeout (check-quorum). It also steps down if its own disk hangs for four election
-//! timeouts and the other nodes form a quorum without it. With pre-vote, a partly isolated node cannot depose a leader. With check-quorum, a partly
-//! isolated leader cannot block the election of a new leader.
+//! **Commitment (3.6.2).** An entry of the leader's own term is committed once a quorum has persisted it, and that commits all earlier entries too. Entries of earlier terms are never committed by counting replicas, so each leader starts its term with a no-op.
 //!
-//! *Replication (3.5).* Only the leader adds entries. Each append request carries the id of the entry that precedes the new entries. If the follower
-//! lacks that entry, it rejects the request and returns a hint. The leader then retries with earlier entries, skipping a whole term at a time, until
-//! the logs agree (probing). After that, the leader sends entries without waiting for each answer (pipelining, 10.2.2). A follower truncates only
-//! entries that conflict with the leader's log. Late, duplicate or reordered answers never mislead the leader.
+//! **Durability (3.8).** A node persists its term, vote and entries before it tells others about them. The [`Barrier`](ready::Barrier) type enforces this.
 //!
-//! *Commitment (3.6.2).* An entry of the leader's own term is committed once it is on the disks of a quorum. This also commits all earlier entries.
-//! The leader counts in that quorum only after its own write is durable (10.2.1). Each leader starts its term with a no-op entry, to commit the
-//! entries of earlier leaders. Append requests carry the commit index, capped at the last entry that the request covers. Heartbeats also carry it,
-//! capped at the last entry that the follower has acknowledged.
+//! **Leadership transfer (3.10).** The leader stops accepting proposals, brings its successor up to date, and tells it to start an election.
 //!
-//! *Reads (6.4).* For a read, the leader notes its commit index, starts a new heartbeat round, and waits until a quorum answers. The answers prove
-//! that no newer leader had committed anything before the read arrived. A read needs no log entry and no disk access. With leases (6.4.1), the leader
-//! skips the round as long as a quorum has promised not to vote for another node.
+//! **Membership changes (4).** A membership is a log entry and takes effect as soon as it is appended. Voters change by joint consensus (4.3), one change at a time. New nodes catch up as non-voting learners first (4.2.1).
 //!
-//! *Time.* Each entry has a timestamp from the leader's wall clock. The leader keeps the timestamps close to the clocks of a quorum, and they never
-//! decrease along the log. The protocol itself does not depend on timestamps. State machines use them, for example to expire data.
+//! **Snapshots (5).** Entries that a snapshot covers can be discarded. A follower that needs them gets the snapshot instead.
 //!
-//! *Leadership transfer (3.10).* A leader transfers its leadership when it shuts down, or when an operator requests it. The leader stops accepting
-//! proposals, brings its successor up to date, and tells the successor to start an election at once. If the successor has not taken over after an
-//! election timeout, the leader accepts proposals again.
+//! **Reads (6.4).** The leader records its commit index and confirms its leadership with a round of heartbeats. The read is linearizable once that index is applied. With leases (6.4.1), the round is skipped while a quorum has promised not to vote.
 //!
-//! *Members (chapter 4).* A membership is a log entry. It takes effect as soon as it is in a node's log. Voters change through a joint membership, in
-//! which a majority of the old voters and a majority of the new voters must agree. Only one change runs at a time. A leader starts no change until an
-//! entry of its own term is committed. Learners receive the log but never count in quorums. A learner that has caught up is promoted to voter. Node
-//! ids are never reused.
+//! # Beyond the thesis
 //!
-//! *Durability (3.8).* [`ready::Ready`] separates two kinds of messages: some may be sent at once, and others must wait for a disk write. The
-//! [`ready::Barrier`] of a write holds the waiting messages until the fsync of that write is confirmed. Writes are numbered, because a term and an
-//! index do not identify a write: an entry may be written, truncated and written again at the same index.
-//!
-//! *Snapshots (5).* Entries that a snapshot covers are removed from the log. If a follower needs these entries, the leader offers the snapshot. The
-//! follower fetches the snapshot outside of the protocol, and continues its log after the snapshot's last entry. A snapshot covers only committed
-//! entries, so it is valid in every term and may come from any node.
-//!
-//! *Damage.* A node never guesses which entries its disk has lost. If the content of an entry is lost, the node keeps the entry's id, and still uses
-//! that id to compare logs when it votes. Until a peer has sent the content again, the node does not stand for election, and neither acknowledges nor
-//! applies any later entry.
-//!
-//! *Lost data.* A node that starts from an empty data directory or an older copy may have forgotten entries and votes. It neither votes nor counts in
-//! quorums until the other voters have committed a new entry without it, and it holds that entry. A new cluster forms only if all initial members
-//! confirm that they are empty ([`bootstrap`]).
-//!
-//! *Memory.* The core keeps the newest entries in memory, up to a limit in bytes. For older entries it keeps only the terms. If a follower needs
-//! older entries, they are read from the log on disk ([`ready::Fetch`]).
+//! - **Storage faults.** Nodes survive a full disk, repair damaged entries from their peers, and detect a wiped or rolled back data directory. A new cluster forms only if all initial members confirm that they are empty ([`bootstrap`]).
+//! - **Availability.** Followers start an early election when the leader's process dies, voters help an outdated candidate catch up, and a leader with a slow disk or a low priority yields.
+//! - **Time.** Each entry has a timestamp that never decreases and stays close to the clocks of a quorum.
+//! - **Validation.** Messages are checked before they have any effect, so a faulty peer cannot trip an assertion.
 //!
 //! # Reading order
 //!
-//! The modules below are declared in reading order: basic types, the interface, the data of a node, and the behaviour of a node. The modules that
-//! define data never import the modules that implement behaviour. Start with `raft.rs` if you know Raft. `invariants.rs` lists all invariants on one
-//! page.
+//! | source | contents |
+//! |---|---|
+//! | `types/` | ids, entries and messages |
+//! | `ready.rs`, `raft.rs` | the interface, and the term rules common to all messages |
+//! | `role.rs`, `election/` | roles, elections and leadership transfer |
+//! | `log/`, `replication/`, `quorum.rs` | the in-memory log, replication and commitment |
+//! | `read/` | ReadIndex and leases |
+//! | `membership/`, `bootstrap.rs` | joint consensus, and forming a cluster |
+//! | `storage/` | full, damaged and rolled back disks |
+//! | `validate.rs`, `invariants.rs` | what a node checks about its peers, and about itself |
+//!
+//! The scripts in `golden/` show each mechanism at work, message by message.
 
 pub mod bootstrap;
 pub mod codec;

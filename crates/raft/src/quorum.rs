@@ -1,5 +1,6 @@
-//! Quorums, as pure functions over a membership: a majority of the voters, and while a change is under way a majority of each of the two
-//! voter sets (joint consensus, thesis 4.3). Learners never count.
+//! Quorum arithmetic.
+//!
+//! A quorum is a majority of the voters. In a joint membership it is a majority of the old voters and a majority of the new ones (thesis 4.3). Learners never count.
 
 use std::collections::BTreeSet;
 
@@ -13,11 +14,11 @@ pub enum VoteResult {
     Won,
     /// The candidate has lost: so many voters refused the vote or pre-vote that a quorum is no longer possible.
     Lost,
-    /// The result is still open: it depends on voters that have not answered.
+    /// The result depends on voters that have not responded yet.
     Pending,
 }
 
-/// Counts the votes or pre-votes of an election. `response` returns whether a node granted its vote, or `None` if the node has not answered.
+/// Counts the votes or pre-votes of an election. `response` returns whether a node granted its vote, or `None` if it has not responded.
 pub fn vote_result(membership: &Membership, response: impl Fn(NodeId) -> Option<bool>) -> VoteResult {
     if has_quorum(membership, |node| response(node) == Some(true)) {
         VoteResult::Won
@@ -33,13 +34,14 @@ pub fn has_quorum(membership: &Membership, holds: impl Fn(NodeId) -> bool) -> bo
     reached(membership, holds)
 }
 
-/// The highest value that a quorum has reached, where `value` gives the value of each node. For example, if the values are the last entries
-/// that the nodes hold, a quorum holds all entries up to the result. The lowest value of the type if there are no voters.
+/// The highest value that a quorum has reached, given the `value` of each node.
+///
+/// With match indices, this is the index that a quorum has replicated. Returns `T::default()` if there are no voters.
 pub fn reached<T: Copy + Default + Ord>(membership: &Membership, value: impl Fn(NodeId) -> T) -> T {
     let by_majority = |voters: &BTreeSet<NodeId>| {
         let mut values: Vec<T> = voters.iter().map(|voter| value(*voter)).collect();
         values.sort_unstable();
-        // The values are sorted. The voters from position `position` to the end are a majority, and each has reached at least `values[position]`.
+        // The voters from this position to the end are a majority.
         values.len().checked_sub(voters.len() / 2 + 1).map_or(T::default(), |position| values[position])
     };
     let reached = by_majority(&membership.voters);

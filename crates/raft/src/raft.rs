@@ -1,7 +1,6 @@
-//! The entry point of the protocol: `step` takes an input, and `ready` returns the actions that follow from all inputs of a turn.
+//! The entry point: [`Raft::step`] takes an input, and [`Raft::ready`] returns what the caller must do.
 //!
-//! This file holds the rules for all messages, independent of the role: how terms are compared and adopted (thesis 3.3). The handling of
-//! messages of the current term is in `election/vote.rs`, `replication/follower.rs` and `replication/leader.rs`.
+//! This file also applies the term rules that are common to all messages (thesis 3.3), and then dispatches to the `election`, `replication` and `storage` modules.
 
 use crate::config::Config;
 use crate::election::failover::{EarlyRequest, Suspicion};
@@ -23,15 +22,54 @@ use crate::types::message::{CampaignReason, Envelope, Message};
 use crate::types::snapshot::SnapshotMeta;
 use crate::types::{EntryId, Index, NodeId, Term, WriteNumber};
 
-/// The Raft protocol of one node. It is synchronous and deterministic: the same inputs always give the same outputs.
+/// One Raft node, as a deterministic state machine without I/O.
 ///
-/// The caller works in turns: any number of calls to [`Raft::step`], then one call to [`Raft::ready`]. The entries that are appended in one turn
-/// share one disk write. They also share one message to each peer, if the size limits and flow control allow it.
+/// The caller drives it in *turns*: any number of calls to [`step`](Raft::step), then one call to [`ready`](Raft::ready). All entries appended in a turn share one disk write and, size permitting, one message per follower (thesis 10.2.2).
+///
+/// # Examples
+///
+/// A single-node cluster that commits one command:
+///
+/// ```
+/// use quorate_raft::entry::{Membership, Payload};
+/// use quorate_raft::ready::Durable;
+/// use quorate_raft::stored::Stored;
+/// use quorate_raft::types::{Index, NodeId};
+/// use quorate_raft::{Config, Input, Raft};
+///
+/// /// Ends a turn. A real caller also sends `ready.messages`.
+/// fn finish_turn(raft: &mut Raft) -> Index {
+///     let ready = raft.ready();
+///     if let Some(write) = ready.write {
+///         // Store `write.hard_state` and `write.entries`, and fsync. Only then:
+///         let _messages_to_send = write.barrier.release(Durable::attest(write.number));
+///         raft.step(Input::Persisted(write.number));
+///     }
+///     ready.apply_through
+/// }
+///
+/// let id = NodeId::new(1);
+/// let mut raft = Raft::new(Config::new(id), Stored::bootstrap(Membership::from_voters([id])));
+///
+/// raft.step(Input::Campaign);
+/// assert_eq!(raft.leader(), None); // Even its own vote counts only once it is durable.
+/// finish_turn(&mut raft);
+/// assert_eq!(raft.leader(), Some(id));
+///
+/// raft.step(Input::Propose { ticket: 1, command: "x = 1".into(), timestamp_ms: 0 });
+/// finish_turn(&mut raft);
+/// let committed = finish_turn(&mut raft);
+///
+/// // Index 1 is the initial membership, and index 2 is the leader's no-op.
+/// let entries = raft.entries(Index(3), committed, usize::MAX).expect("still in memory");
+/// assert_eq!(entries[0].payload, Payload::Command("x = 1".into()));
+/// raft.step(Input::Applied(committed));
+/// ```
 #[derive(Clone, Hash, Debug)]
 pub struct Raft {
     pub(crate) config: Config,
     pub(crate) rng: Rng,
-    /// Term and vote. Invariant: the term never falls, and a vote that was given never changes within its term.
+    /// `currentTerm` and `votedFor` in thesis figure 3.1. Invariant: the term never decreases, and a vote never changes within its term.
     pub(crate) hard_state: HardState,
     /// Whether `hard_state` changed since the last write.
     pub(crate) hard_state_dirty: bool,
@@ -44,36 +82,33 @@ pub struct Raft {
     pub(crate) installing: Option<(WriteNumber, SnapshotMeta)>,
     /// Set while the disk is full.
     pub(crate) pause: Option<Pause>,
-    /// The next write is the first one since the full disk refused a write.
+    /// Whether the next write is the first since `Input::DiskFull`.
     pub(crate) after_disk_full: bool,
     /// The last write that carried term and vote.
     pub(crate) hard_state_write: WriteNumber,
-    /// The term and the vote that were last handed out to the disk.
+    /// The term and vote that were last submitted to the disk.
     pub(crate) submitted_vote: (Term, Option<NodeId>),
-    /// The `rolled_back` flag of the last durable hard state: whether this node would be behind after a crash.
+    /// The `rolled_back` flag of the last durable hard state.
     pub(crate) rolled_back_on_disk: bool,
-    /// The commit index. Invariant: never falls, at most the last entry.
+    /// `commitIndex` in thesis figure 3.1. Invariant: never decreases, and is at most the last index.
     pub(crate) commit: Index,
-    /// The applied index. Invariant: never falls, at most `commit`.
+    /// `lastApplied` in thesis figure 3.1. Invariant: never decreases, and is at most `commit`.
     pub(crate) applied: Index,
     pub(crate) role: RoleState,
-    /// This node's own fitness to lead.
     pub(crate) health: NodeHealth,
-    /// Ticks since the election timer was restarted. Counts in every role but leader. A message of the leader restarts the timer, so this
-    /// is also the ticks since a follower has heard its leader.
+    /// Ticks since the election timer was restarted. On a follower with a known leader, this is the time since the leader's last message.
     pub(crate) election_elapsed_ticks: u64,
     /// The election timer fires after this many ticks: between one and two election timeouts, plus a delay for a low priority.
     pub(crate) election_due_ticks: u64,
-    /// Set while this node suspects that the leader has died. Invariant: only while it knows no leader and is no candidate, and only until the
-    /// term changes or the election timer restarts.
+    /// Set while this node suspects that the leader has died. Cleared when a leader is heard, the term changes or the election timer restarts.
     pub(crate) suspicion: Option<Suspicion>,
-    /// The last request for a vote or pre-vote that this node refused because it heard its leader.
+    /// The last vote or pre-vote request that was refused because the leader seemed alive.
     pub(crate) early_request: Option<EarlyRequest>,
     /// The wall clock at the last tick.
     pub(crate) wall_ms: u64,
     /// Promises that this node has given to leaders, and the clock that they are measured by.
     pub(crate) lease_promises: LeasePromises,
-    /// The number of the last write that was handed to the disk.
+    /// The number of the last write submitted to the disk.
     pub(crate) write_number: WriteNumber,
     /// Whether the state machine waits for entries that are being read back from the log.
     pub(crate) reading_back: bool,
@@ -82,26 +117,24 @@ pub struct Raft {
     pub(crate) repair: Repair,
     /// Set while this node must wait before it votes after a start.
     pub(crate) startup_grace: Option<StartupGrace>,
-    /// The random number that identifies this node's data loss while the node is behind, else 0.
+    /// A random id for this node's rollback while it is rolled back, otherwise 0.
     pub(crate) rollback_id: u64,
-    /// The term whose leader has repeated `rollback` in a heartbeat, and so does not count this node.
+    /// The term whose leader has echoed `rollback_id`, and so no longer counts this node.
     pub(crate) rollback_acked_in: Option<Term>,
-    /// Outgoing messages, such as votes and acknowledgements, that must wait until this node's state is durable. All are of the current
-    /// term: they are dropped when the term changes.
+    /// Votes and acknowledgements that must wait until this node's state is durable. Dropped when the term changes.
     pub(crate) messages_after_sync: Vec<Envelope>,
     /// The outputs collected during the turn, until `ready` returns them. Messages that wait for a write are in `messages_after_sync` instead.
     pub(crate) out: Ready,
 }
 
 impl Raft {
-    /// A follower with the state from its disk. It knows no leader, and waits a random election timeout before it stands for election, like
-    /// every follower.
+    /// Creates a follower from the state on disk.
     ///
     /// # Panics
-    /// If the configuration is not valid or the stored state is inconsistent.
+    /// If `config` fails [`Config::validate`], or `stored` violates its documented invariants.
     pub fn new(config: Config, stored: Stored) -> Raft {
         if let Err(error) = config.validate() {
-            panic!("the configuration is valid: {error}");
+            panic!("invalid Raft configuration: {error}");
         }
         // Adopt the term of the snapshot if it is newer: the node may have crashed before it persisted that term. Otherwise the node could
         // acknowledge the snapshot to an outdated leader, whose log has different entries at the same indices.
@@ -115,12 +148,12 @@ impl Raft {
         let snapshot_lost = stored.snapshot_lost.is_some();
         assert!(
             snapshot_lost || snapshot.index >= stored.base.index,
-            "a snapshot holds the compacted entries"
+            "a snapshot covers the compacted entries"
         );
-        assert!(!snapshot_lost || stored.snapshot.is_none(), "a state that is lost is not there");
+        assert!(!snapshot_lost || stored.snapshot.is_none(), "a lost snapshot is not present");
         // Compacted entries are committed, even if the snapshot that covered them is lost.
         let commit = snapshot.index.max(stored.base.index);
-        assert!(snapshot.index <= stored.last.index, "log and snapshot meet");
+        assert!(snapshot.index <= stored.last.index, "there is no gap between snapshot and log");
         assert!(hard_state.term >= stored.last.term, "the term of a node is at least that of its last entry");
         let mut raft = Raft {
             rng: Rng::new(config.seed),
@@ -165,7 +198,10 @@ impl Raft {
         raft
     }
 
-    /// Processes one input.
+    /// Processes one input. Its effects accumulate until the next call to [`Raft::ready`].
+    ///
+    /// # Panics
+    /// If the caller breaks the contract of an [`Input`], for example by reporting a write that was never requested. Invalid messages from peers are dropped and reported as events.
     pub fn step(&mut self, input: Input) {
         let was_damaged = !self.log.damage.is_empty();
         match input {
@@ -201,7 +237,7 @@ impl Raft {
         self.check_cheap_invariants();
     }
 
-    /// The actions that follow from the inputs of this turn.
+    /// Ends the turn and returns everything that the caller must now do.
     pub fn ready(&mut self) -> Ready {
         self.advance_membership_change();
         self.emit_membership_change();
@@ -222,7 +258,7 @@ impl Raft {
         } else {
             ready.messages.extend(messages_after_sync);
         }
-        // Entries that are not on this node's disk yet are not applied: after a restart the state machine would be ahead of the log.
+        // Apply only what is on the local disk, or the state machine could be ahead of the log after a crash.
         ready.apply_through = self.commit.min(self.log.persisted());
         self.check_cheap_invariants();
         ready
@@ -230,7 +266,8 @@ impl Raft {
 
     /// Builds the next write from the unwritten hard state, snapshot and entries, with the messages that must wait for it.
     fn begin_write(&mut self, mut messages_after_sync: Vec<Envelope>) -> Write {
-        self.write_number = WriteNumber(self.write_number.0.checked_add(1).expect("writes are never 2^64"));
+        self.write_number =
+            WriteNumber(self.write_number.0.checked_add(1).expect("write numbers do not overflow"));
         let number = self.write_number;
         let writes_log = self.may_write_log();
         let mut hard_state = None;
@@ -266,10 +303,9 @@ impl Raft {
         }
     }
 
-    /// Handles the report that all writes up to `number` are durable. A candidate may now count its own vote, and a leader may count its own copies
-    /// of entries for the commit.
+    /// Once its writes are durable, a candidate may count its own vote, and a leader its own copy of the entries (thesis 10.2.1).
     fn on_persisted(&mut self, number: WriteNumber) {
-        assert!(number <= self.write_number, "only a write that was handed out becomes durable");
+        assert!(number <= self.write_number, "only a submitted write becomes durable");
         if !self.log.on_persisted(number) {
             return;
         }
@@ -309,16 +345,13 @@ impl Raft {
         self.log.evict(self.applied, replicated.unwrap_or(self.applied));
     }
 
-    /// Validates a received message, applies the term rules (thesis 3.3), and dispatches the message. A node adopts a newer term, and answers a
-    /// request of an older term with its own term.
+    /// Validates a message, applies the term rules (thesis 3.3) and dispatches it. A newer term is adopted. A request with an older term is rejected, which tells its sender the current term.
     ///
-    /// A newer term is not adopted from a pre-vote request or a granted pre-vote, because that term has not begun. And a voter that hears a leader
-    /// refuses a vote request and keeps its term (thesis 4.2.3, 6.2), unless an operator or the leader asked for the election. So a node that returns
-    /// after a network failure does not depose a working leader.
+    /// There are two exceptions, both of which keep a returning node from deposing a working leader. Pre-votes name a term that has not begun, so it is not adopted (thesis 9.6). And a voter with a live leader refuses a vote request without adopting its term (thesis 4.2.3), unless an operator or that leader asked for the election.
     pub(crate) fn on_envelope(&mut self, envelope: Envelope) {
         let Envelope { from, to, term, message } = envelope;
         if to != self.config.node || from == to {
-            return self.drop_invalid(from, "the addresses do not fit this node");
+            return self.drop_invalid(from, "the message has the wrong sender or recipient");
         }
         if let Err(reason) = self.validate_message(from, term, &message) {
             return self.drop_invalid(from, reason);
@@ -352,7 +385,7 @@ impl Raft {
             }
             self.adopt_term(term);
         }
-        // A donation is accepted even from a voter in an older term, because a leader created its entries, not the voter.
+        // The entries of a catch-up were created by a leader, so the voter's own term is irrelevant.
         let is_older = term < self.hard_state.term && !matches!(message, Message::VoteCatchUp { .. });
         if is_older && !is_of_any_term {
             self.on_older_term(from, &message);
@@ -361,14 +394,14 @@ impl Raft {
         }
     }
 
-    /// Dispatches a message that is of the current term or does not depend on the term.
+    /// Dispatches a message that belongs to the current term or is valid in any term.
     fn on_message(&mut self, from: NodeId, term: Term, message: Message) {
         match message {
             Message::PreVoteRequest { last, two_voters } => {
                 self.on_pre_vote_request(from, term, last, two_voters);
             }
             Message::PreVoteResponse { granted } => {
-                // A granted pre-vote counts only if it is for this node's next term. Otherwise it answers an earlier campaign.
+                // A granted pre-vote for any other term belongs to an earlier campaign.
                 let is_valid = !granted || term == self.hard_state.term.next();
                 if is_valid && matches!(self.role, RoleState::PreCandidate(_)) {
                     self.on_vote(from, granted);
@@ -407,8 +440,7 @@ impl Raft {
         }
     }
 
-    /// Handles a message of an older term. A request is answered, so that the sender learns the newer term. Otherwise a leader with a lower term and
-    /// this node would ignore each other for ever (etcd #8243).
+    /// Rejects a request from an older term, so that its sender learns the current one. Otherwise a stale leader and this node could ignore each other forever (etcd #8243). Stale responses are dropped.
     fn on_older_term(&mut self, from: NodeId, message: &Message) {
         let hint = EntryId::ZERO;
         match message {
@@ -419,8 +451,7 @@ impl Raft {
             Message::SnapshotOffer { .. } => {
                 self.send(from, Message::AppendRejected { prev: Index(0), hint });
             }
-            // Answer this old heartbeat with round 0, which confirms nothing. Its sender may have been re-elected in the current term, and would
-            // mistake the old round number for a new one, because round numbers restart in each term.
+            // Round 0 confirms nothing. Rounds restart in each term, so if the sender has been re-elected since, it could mistake the old round for a new one.
             Message::Heartbeat { .. } => self.send_heartbeat_response(from, 0, 0),
             Message::PreVoteRequest { .. }
             | Message::PreVoteResponse { .. }
@@ -435,11 +466,10 @@ impl Raft {
         }
     }
 
-    /// Adopts a newer term, without a vote in it. The election timer continues: only a message from the leader, a given vote or an own
-    /// campaign restarts it (thesis 3.4).
+    /// Enters a newer term as a follower. This does not restart a follower's election timer: only hearing from the leader, granting a vote or campaigning does (thesis figure 3.1).
     pub(crate) fn adopt_term(&mut self, term: Term) {
-        assert!(term > self.hard_state.term, "terms only rise");
-        self.become_follower(None, "a newer term was seen");
+        assert!(term > self.hard_state.term, "terms only increase");
+        self.become_follower(None, "saw a higher term");
         self.suspicion = None;
         self.set_hard_state(HardState { term, vote: None, ..self.hard_state });
     }
@@ -447,9 +477,9 @@ impl Raft {
     /// Changes term and vote. If the term changes, this drops the unsent votes and acknowledgements of the old term. They could confirm data that
     /// will now never reach the disk.
     pub(crate) fn set_hard_state(&mut self, hard_state: HardState) {
-        assert!(hard_state.term >= self.hard_state.term, "terms only rise");
+        assert!(hard_state.term >= self.hard_state.term, "terms only increase");
         if hard_state.term == self.hard_state.term {
-            assert!(self.hard_state.vote.is_none(), "a vote is given once for each term");
+            assert!(self.hard_state.vote.is_none(), "a node votes at most once per term");
         } else {
             self.messages_after_sync.clear();
         }
@@ -464,11 +494,11 @@ impl Raft {
 
     /// Sends a message with the given `term`, without waiting for a disk write.
     pub(crate) fn send_with_term(&mut self, term: Term, to: NodeId, message: Message) {
-        assert!(!message.requires_sync(), "a message that rests on a write leaves after the write");
+        assert!(!message.requires_sync(), "this message must wait for a disk write");
         self.out.messages.push(Envelope { from: self.config.node, to, term, message });
     }
 
-    /// Sends a message once everything that this node holds now is durable.
+    /// Sends a message once this node's current state is durable (thesis 3.8).
     pub(crate) fn send_after_sync(&mut self, to: NodeId, message: Message) {
         if matches!(message, Message::AppendResponse { .. }) && !self.may_acknowledge() {
             return;
@@ -480,7 +510,7 @@ impl Raft {
         }
     }
 
-    /// Reports that a message from the peer `from` was dropped because it violates the protocol. The runtime then closes the connection to that peer.
+    /// Reports a message that violates the protocol. The runtime closes the sender's connection.
     pub(crate) fn drop_invalid(&mut self, from: NodeId, reason: &'static str) {
         self.out.events.push(RaftEvent::InvalidMessage { from, reason });
     }
@@ -491,10 +521,10 @@ impl Raft {
             self.log.on_committed(self.commit, index);
             self.commit = index;
         }
-        assert!(self.commit >= index, "the commit index never falls");
+        assert!(self.commit >= index, "the commit index never decreases");
     }
 
-    /// The ticks until the next timer fires, at least 1.
+    /// The number of ticks until the next timer fires, at least 1. The caller may sleep that long if no other input arrives.
     pub fn next_deadline_ticks(&self) -> u64 {
         let left = if let RoleState::Leader(leader) = &self.role {
             self.config.heartbeat_ticks.saturating_sub(leader.heartbeat_elapsed_ticks)
@@ -507,8 +537,7 @@ impl Raft {
         due.into_iter().flatten().fold(left, u64::min).max(1)
     }
 
-    /// Entries from `from` up to `through`, at most `max_bytes` bytes, but at least one entry if there is any. `None` if the entry at
-    /// `from` is no longer in memory: then the caller reads it from the log.
+    /// The entries `from..=through`, limited to `max_bytes` but at least one if the range is not empty. Returns `None` if `from` is no longer in memory and must be read from disk.
     pub fn entries(&self, from: Index, through: Index, max_bytes: usize) -> Option<Vec<Entry>> {
         self.log.entries(from, through, max_bytes)
     }
@@ -571,7 +600,7 @@ impl Raft {
         }
     }
 
-    /// For how many ticks this node has had no contact: a follower with its leader, a leader with a quorum. `None` if no leader is known.
+    /// Ticks since a follower last heard from its leader, or a leader from a quorum. `None` if no leader is known.
     pub fn contact_ticks(&self) -> Option<u64> {
         match &self.role {
             RoleState::Follower(leader) => leader.map(|_| self.election_elapsed_ticks),

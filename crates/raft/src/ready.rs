@@ -1,5 +1,6 @@
-//! The interface of the core: an `Input` goes in, a `Ready` comes out. Votes and acknowledgements are attached to the write that they
-//! depend on, so they cannot be sent before it is durable (thesis 3.8, 10.2.1).
+//! The interface between the core and its caller: [`Input`]s go in, and a [`Ready`] comes out.
+//!
+//! Raft is only safe if a node persists its state before it tells others about it (thesis 3.8). Here that rule is a type. Votes and acknowledgements are locked in the [`Barrier`] of the write they depend on, and only a [`Durable`] unlocks them. Other messages, including the leader's appends, are sent in parallel with the write (thesis 10.2.1).
 
 use bytes::Bytes;
 
@@ -21,40 +22,37 @@ pub enum Input {
         /// The wall clock in milliseconds, for the timestamps of entries that the core creates itself.
         wall_ms: u64,
     },
-    /// The monotonic clock in microseconds, with any origin. It never falls, and keeps running while the process or the machine sleeps. In each turn,
-    /// the caller first collects the other inputs, then reads the clock, and passes this input before the others. Leases and the uptime of entries
-    /// depend on it. A node with leases does not vote until it has received this input.
+    /// The monotonic clock in microseconds, with any origin. It never decreases, and keeps running while the process or the host is suspended. In each turn, the caller first collects the other inputs, then reads the clock, and passes this input before the others. Leases and the uptime of entries depend on it. A node with leases does not vote until it has received this input.
     Clock {
         /// The reading of the monotonic clock, in microseconds.
         monotonic_us: u64,
     },
     /// A message arrived from a peer.
     Received(Envelope),
-    /// Append a command, if this node leads.
+    /// Appends a command to the log, if this node is the leader.
     Propose {
         /// Identifies the proposal. It is returned in [`Ready::accepted`] or [`Ready::refused`].
         ticket: u64,
         /// The bytes for the state machine.
         command: Bytes,
-        /// The wall clock at the time of the proposal, in milliseconds since 1970. The timestamp of the entry is based on it.
+        /// The wall clock at the time of the proposal, in milliseconds since the Unix epoch. The timestamp of the entry is based on it.
         timestamp_ms: u64,
     },
-    /// Requests a read index: the index that must be applied before a linearizable read is answered (thesis 6.4). Only a leader accepts it.
+    /// Requests a read index: the index that must be applied before a linearizable read is served (thesis 6.4). Only a leader accepts it.
     ReadIndex {
-        /// Identifies the read. It is returned in [`Ready::reads`], `Ready::lease_reads` or [`Ready::refused`].
+        /// Identifies the read. It is returned in [`Ready::reads`], [`Ready::lease_reads`] or [`Ready::refused`].
         ticket: u64,
     },
     /// All writes up to this number are durable.
     Persisted(WriteNumber),
-    /// The disk had no space for write `from`. That write and all later pending writes are not carried out, so they do not change the log. The caller
-    /// must drop all writes until it gets a write with [`Write::after_disk_full`] set.
+    /// The disk had no space for write `from`, so neither it nor any later write was performed. The caller must discard writes until it gets one with [`Write::after_disk_full`] set.
     DiskFull {
         /// The number of the write that failed because the disk was full.
         from: WriteNumber,
     },
     /// The state machine has applied all entries up to this index. The core may drop them from memory.
     Applied(Index),
-    /// The answer to a [`Fetch`]: entries for a lagging peer, read from disk because they are no longer in memory.
+    /// The response to a [`Fetch`]: entries for a lagging peer, read from disk because they are no longer in memory.
     Fetched {
         /// The peer that needs the entries.
         peer: NodeId,
@@ -76,20 +74,19 @@ pub enum Input {
         /// The last entry that the snapshot covers.
         last: EntryId,
     },
-    /// A snapshot from a peer has arrived completely and is on disk, but not installed yet. In the same turn, the core answers with
-    /// [`Write::install`] or [`Ready::refused_snapshot`].
+    /// A snapshot from a peer has arrived completely and is on disk, but not installed yet. In the same turn, the core responds with [`Write::install`] or [`Ready::refused_snapshot`].
     SnapshotReceived(SnapshotMeta),
     /// The log has removed all entries up to this one. A snapshot holds their state.
     Compacted {
         /// The entry before the first one in the log.
         base: EntryId,
     },
-    /// Messages to this peer were dropped before they left (queue overflow, connection lost). The leader must probe the peer.
+    /// Messages to this peer were dropped before they were sent, for example because its queue overflowed. The leader goes back to probing.
     Dropped {
         /// The peer whose messages were dropped.
         peer: NodeId,
     },
-    /// A peer has accepted a connection from this node. So that peer has seen no sign that this node runs on an older copy of its data directory.
+    /// A peer accepted a connection from this node, which means that it is alive and has not detected a rollback.
     Accepted {
         /// The peer that accepted the connection.
         by: NodeId,
@@ -100,19 +97,18 @@ pub enum Input {
         /// The peer that refused the connection.
         peer: NodeId,
     },
-    /// A peer has refused this node's connection, because this node's data directory is an older copy: the peer remembers a later start of this node
-    /// than the directory records.
+    /// A peer refused this node's connection because it remembers a later start of this node. The data directory must be an older copy.
     RollbackDetected,
-    /// Campaign at once, without regard to the timers (tests and operators).
+    /// Starts an election immediately, without a pre-vote.
     Campaign,
-    /// Hand the leadership over, if this node leads (thesis 3.10).
+    /// Transfers leadership, if this node is the leader (thesis 3.10).
     Transfer {
         /// Identifies the request. It is returned in [`Ready::admin_outcomes`].
         ticket: u64,
         /// The next leader; `None` leaves the choice to this leader.
         to: Option<NodeId>,
     },
-    /// Change the members, if this node leads (thesis chapter 4).
+    /// Changes the membership, if this node is the leader (thesis chapter 4).
     Change {
         /// Identifies the request. It is returned in [`Ready::admin_outcomes`].
         ticket: u64,
@@ -121,13 +117,13 @@ pub enum Input {
     },
 }
 
-/// The actions that the caller must carry out after a turn of inputs.
+/// The work that the caller must do after a turn.
 #[derive(Clone, Default, Hash, Debug)]
-#[must_use = "a Ready that is dropped loses messages and writes"]
+#[must_use = "dropping a Ready loses messages and writes"]
 pub struct Ready {
-    /// The data that must reach the disk, with the messages that wait for it. Writes are carried out in order of their numbers.
+    /// Data to persist, with the messages that depend on it. Writes must be performed in order, and reported with [`Input::Persisted`].
     pub write: Option<Write>,
-    /// Messages that may be sent at once, because they depend on no pending write.
+    /// Messages that may be sent immediately, because they depend on no pending write.
     pub messages: Vec<Envelope>,
     /// Proposals that were appended to the log: ticket and entry.
     pub accepted: Vec<(u64, EntryId)>,
@@ -137,16 +133,15 @@ pub struct Ready {
     pub reads: Vec<(u64, Index)>,
     /// Reads that the lease has confirmed without a heartbeat round: ticket and read index. A read is linearizable once its index is applied.
     pub lease_reads: Vec<(u64, Index)>,
-    /// The timestamp for the reads in `Ready::reads` and `Ready::lease_reads`, in milliseconds since 1970. The leader would give the same timestamp to a new entry.
+    /// The timestamp for the reads in `Ready::reads` and `Ready::lease_reads`, in milliseconds since the Unix epoch. The leader would give the same timestamp to a new entry.
     pub read_ms: u64,
     /// All entries up to this index may be applied: min(commit index, persisted index).
     pub apply_through: Index,
-    /// Entries to read back from the log, each answered by [`Input::Fetched`] or [`Input::FetchedForRepair`].
+    /// Entries to read back from disk. The caller returns them in [`Input::Fetched`] or [`Input::FetchedForRepair`].
     pub fetches: Vec<Fetch>,
-    /// The leadership transfers and membership changes that have ended: the ticket of each request, and its result. Each request is reported exactly once.
+    /// Completed leadership transfers and membership changes, by ticket. Each request is reported exactly once.
     pub admin_outcomes: Vec<(u64, AdminOutcome)>,
-    /// Snapshots that this node needs and a peer offers: the peer, and the last entry that the snapshot covers. The peer is the leader, or any node
-    /// that answers a repair request. An offer is repeated until this node has caught up.
+    /// Snapshots that this node needs and a peer offers: the peer, and the last entry that the snapshot covers. The peer is the leader, or any node that responds to a repair request. An offer is repeated until this node has caught up.
     pub snapshot_offers: Vec<(NodeId, EntryId)>,
     /// The last entry of a received snapshot that this node does not install, because the snapshot is not needed or not valid.
     pub refused_snapshot: Option<EntryId>,
@@ -161,15 +156,14 @@ pub struct Ready {
 pub struct Write {
     /// The number of this write, one higher than that of the write before.
     pub number: WriteNumber,
-    /// Whether this is the first write after the core received [`Input::DiskFull`] (disk full). The caller must drop all earlier writes that are still
-    /// pending.
+    /// Whether this is the first write since [`Input::DiskFull`]. The caller must discard all earlier writes that are still pending.
     pub after_disk_full: bool,
     /// Term and vote, if they changed.
     pub hard_state: Option<HardState>,
     /// A received snapshot to install before `entries` are appended. If the log holds the last entry of the snapshot, the entries after it stay,
     /// because this node has acknowledged them. Otherwise all entries are removed. In both cases the log then starts after the snapshot.
     pub install: Option<SnapshotMeta>,
-    /// Entries that replace damaged ones with the same ids ([`crate::storage::stored::Stored::damaged`]), in ascending order. The log stores them at their old
+    /// Entries that replace damaged ones with the same ids ([`crate::stored::Stored::damaged`]), in ascending order. The log stores them at their old
     /// indices and truncates nothing. Once the write is durable the entries are repaired. Within the write, the order is `install`, `repaired`,
     /// `entries`.
     pub repaired: Vec<Entry>,
@@ -180,7 +174,7 @@ pub struct Write {
     pub barrier: Barrier,
 }
 
-/// Messages that may not leave before a write is durable. Only a [`Durable`] that covers the write releases them.
+/// Messages that must not be sent before a write is durable. Only a [`Durable`] that covers the write releases them.
 #[derive(Clone, Hash, Debug)]
 pub struct Barrier {
     number: WriteNumber,
@@ -203,17 +197,19 @@ impl Barrier {
     /// # Panics
     /// If `durable` does not prove that this disk write is durable. Sending an acknowledgement before the fsync could lose data.
     pub fn release(self, durable: Durable) -> Vec<Envelope> {
-        assert!(durable.0 >= self.number, "no message leaves before the write that it promises is durable");
+        assert!(durable.0 >= self.number, "a barrier is released only after its write is durable");
         self.messages
     }
 }
 
-/// Proof that all writes up to a number are durable. Only the `sync` of the log creates it, after the fsync has returned.
+/// Proof that all writes up to a number are durable.
 #[derive(Copy, Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
 pub struct Durable(WriteNumber);
 
 impl Durable {
-    /// Attests that all writes up to `number` are durable. Only the log may call this function; the lint `cargo xtask tidy` enforces that rule.
+    /// Attests that all writes up to `number` are durable.
+    ///
+    /// Only the storage layer should call this, after fsync has returned. A false attestation can lose committed entries.
     pub fn attest(number: WriteNumber) -> Durable {
         Durable(number)
     }
@@ -235,31 +231,30 @@ pub struct Fetch {
     pub from: Index,
     /// The index of the last entry to read, unless `max_bytes` is reached earlier.
     pub through: Index,
-    /// The most bytes to read; at least one entry is read.
+    /// The size limit. At least one entry is read.
     pub max_bytes: usize,
 }
 
 /// Why a peer needs entries from the log.
 #[derive(Copy, Clone, PartialEq, Eq, Hash, Debug)]
 pub enum FetchKind {
-    /// The peer needs entries that the leader no longer has in memory. The answer is [`Input::Fetched`].
+    /// The peer needs entries that the leader no longer has in memory. The response is [`Input::Fetched`].
     Append,
-    /// The peer has lost entries, or is a candidate that needs more entries to become the leader. The caller reads the entries from disk and passes
-    /// them to the core in [`Input::FetchedForRepair`].
+    /// The peer has damaged entries, or is a candidate that needs to catch up. The response is [`Input::FetchedForRepair`].
     Repair,
 }
 
 /// Why a proposal or a read was refused. It had no effect, so a retry is safe.
 #[derive(Copy, Clone, PartialEq, Eq, Hash, Debug)]
 pub enum Refusal {
-    /// Another node leads, or no leader is known.
+    /// This node is not the leader.
     NotLeader {
         /// The leader, if known.
         leader: Option<NodeId>,
     },
-    /// This node is handing over the leadership. Within an election timeout another node leads, or this node takes proposals again.
+    /// This node is transferring leadership. That ends within an election timeout, one way or the other.
     TransferInProgress,
-    /// The disk of this node is full, so it gives up the leadership.
+    /// The disk of this node is full, so it gives up leadership.
     DiskFull,
     /// The leader has reached a limit: too many bytes wait to be committed or applied, or too many reads wait.
     Overloaded,
@@ -267,7 +262,7 @@ pub enum Refusal {
     TooLarge,
 }
 
-/// How a request of an operator ended: a transfer of the leadership, or a change of the members.
+/// The outcome of a leadership transfer or membership change.
 #[derive(Clone, PartialEq, Eq, Hash, Debug)]
 pub enum AdminOutcome {
     /// The request succeeded: the membership change is committed, or the target of the transfer already leads. A node that was added as a
@@ -281,7 +276,7 @@ pub enum AdminOutcome {
         /// The term that this node led.
         from: Term,
     },
-    /// This node lost the leadership during a membership change. If the next leader has the change in its log, that leader completes the change.
+    /// This node lost leadership during a membership change. If the next leader has the change in its log, that leader completes the change.
     LeadershipLost,
     /// The request was refused for this reason. Nothing was changed.
     Refused(AdminRefusal),

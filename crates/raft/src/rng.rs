@@ -20,7 +20,7 @@ impl Rng {
         self.0.as_mut().map_or(0, Xoshiro256StarStar::next_u64)
     }
 
-    /// A number in `0..bound`. The modulo bias is below 2^-20 for every valid election timeout.
+    /// A number in `0..bound`. The modulo bias is below 2^-20 forevery valid election timeout.
     pub(crate) fn below(&mut self, bound: u64) -> u64 {
         self.next() % bound
     }

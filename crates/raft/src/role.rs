@@ -1,4 +1,4 @@
-//! The four roles (thesis figure 3.3 and 9.6). Each role has its own state, so that code for one role cannot read the state of another.
+//! The state of each role (thesis figure 3.3, and 9.6 for the pre-candidate). State that belongs to a role is dropped with it, so nothing can leak from one term of leadership into the next.
 
 use std::collections::BTreeMap;
 
@@ -14,21 +14,17 @@ use crate::types::{Index, NodeId};
 /// A role with its state.
 #[derive(Clone, PartialEq, Eq, Hash, Debug)]
 pub(crate) enum RoleState {
-    /// The node is a follower. The value is the leader of the current term, or `None` if no leader is known.
+    /// Holds the leader of the current term, if known.
     Follower(Option<NodeId>),
-    /// The node asks the voters whether they would vote for it (pre-vote), before it starts an election.
     PreCandidate(Candidate),
-    /// The node has started an election and asks the voters for their votes.
     Candidate(Candidate),
-    /// Accepts proposals and replicates the log to the other members.
     Leader(Box<Leader>),
 }
 
 /// State of a candidate or pre-candidate.
 #[derive(Clone, PartialEq, Eq, Hash, Debug, Default)]
 pub(crate) struct Candidate {
-    /// The answer of each node. The vote of a candidate for itself counts only once it is durable: a node that votes for itself, crashes and
-    /// then votes for another node would give the term two leaders.
+    /// The votes received. The candidate's own vote counts only once it is durable; otherwise it could win, crash, and vote for another node in the same term.
     pub(crate) votes: BTreeMap<NodeId, bool>,
     /// The wall clock that each voter reported in its vote response, if it reported one.
     pub(crate) clocks: BTreeMap<NodeId, u64>,
@@ -41,23 +37,22 @@ pub(crate) struct Leader {
     pub(crate) peers: BTreeMap<NodeId, Progress>,
     /// Ticks since the last heartbeat to all.
     pub(crate) heartbeat_elapsed_ticks: u64,
-    /// For how many ticks this node's disk has answered none of the writes and reads that are under way.
+    /// Ticks since the disk last completed a read or write, counted while one is pending.
     pub(crate) disk_silent_ticks: u64,
-    /// The newest heartbeat round. Rises within the term and starts at 0.
+    /// The latest heartbeat round, starting at 0 in each term.
     pub(crate) round: u64,
     /// Reads that wait for a heartbeat round.
     pub(crate) reads: ReadQueue,
     /// The index of the no-op that began the term. Once it is committed, this leader knows the newest commit index (thesis 6.4).
     pub(crate) term_start_index: Index,
-    /// The leadership transfer that is under way.
+    /// The leadership transfer that is in progress.
     pub(crate) transfer: Option<Transfer>,
-    /// The request for the membership change in progress: the number that identifies its caller, and the added node, if any.
+    /// The ticket of the membership change in progress, and the node that it adds, if any.
     pub(crate) pending_change: Option<(u64, Option<NodeId>)>,
-    /// The measurements by which this leader decides whether another node should lead.
     pub(crate) health: LeaderHealth,
     /// The wall clocks of the members.
     pub(crate) clocks: Clocks,
-    /// The cluster uptime in the last entry before this term, in milliseconds. The uptime of new entries counts on from it.
+    /// The cluster uptime at the end of the previous term. New entries continue from it.
     pub(crate) uptime_start_ms: u64,
     /// The monotonic clock of this leader at its election, in microseconds; `None` if it had received no `Input::Clock`.
     pub(crate) elected_us: Option<u64>,
@@ -85,7 +80,7 @@ impl RoleState {
         leader
     }
 
-    /// The replication progress of `peer`. `None` if this node does not lead or does not know the peer.
+    /// The replication progress of `peer`. `None` if this node is not the leader or does not know the peer.
     pub(crate) fn peer_mut(&mut self, peer: NodeId) -> Option<&mut Progress> {
         let RoleState::Leader(leader) = self else { return None };
         leader.peers.get_mut(&peer)

@@ -1,4 +1,4 @@
-//! The status of a node, as plain data for the dashboard, the CLI and the tests. `Display` formats a status as one line of text.
+//! A read-only view of a node, for monitoring and tests.
 
 use std::fmt;
 
@@ -9,7 +9,7 @@ use crate::types::{EntryId, Index, NodeId, Term};
 /// The role of a node (thesis figure 3.3, and 9.6 for the pre-candidate).
 #[derive(Copy, Clone, PartialEq, Eq, PartialOrd, Ord, Debug, Default)]
 pub enum Role {
-    /// Takes entries from a leader, or waits for a leader. Every node starts in this role.
+    /// Accepts entries from the leader, or waits for one. Every node starts in this role.
     #[default]
     Follower,
     /// The node asks the voters whether they would vote for it (pre-vote). It starts a new term only if a quorum agrees.
@@ -56,20 +56,19 @@ pub struct Status {
     pub base: EntryId,
     /// The last entry that the node's newest snapshot covers, or [`EntryId::ZERO`].
     pub snapshot: EntryId,
-    /// The node's disk is full, and the node takes no entries until there is free space.
+    /// Whether the node has stopped accepting entries because its disk is full.
     pub paused: bool,
     /// How many bytes of recent entries the node holds in memory.
     pub window_bytes: usize,
-    /// How fit the node is to lead: its priority, disk latency and health.
+    /// How suitable the node is as leader.
     pub health: PeerHealth,
-    /// How many log entries are damaged and not yet repaired. The node does not stand for election until all are repaired.
+    /// How many log entries are damaged and not yet repaired. The node does not campaign until all are repaired.
     pub damaged_entries: u64,
     /// Whether the snapshot that covered the compacted entries is lost. The node applies nothing until a peer has sent a snapshot.
     pub snapshot_lost: bool,
-    /// Whether the node's data directory is an older copy. Such a node does not count in quorums. It does not vote, except for the other voter in a
-    /// cluster of two voters. This flag stays true until the node has caught up and has cleared the flag on disk.
+    /// Whether the node has lost data that it may have acknowledged; see [`HardState::rolled_back`](crate::entry::HardState::rolled_back). Stays true until the cleared flag is durable.
     pub rolled_back: bool,
-    /// The leader's view of each peer, ordered by id. Empty unless this node leads.
+    /// The leader's view of each peer, ordered by id. Empty unless this node is the leader.
     pub peers: Vec<PeerStatus>,
     /// The remaining time of the leader's read lease in microseconds, as of its last turn; `None` without a lease.
     pub lease_left_us: Option<u64>,
@@ -88,12 +87,11 @@ pub struct PeerStatus {
     pub next: Index,
     /// How entries are sent to the peer.
     pub state: PeerState,
-    /// How many append messages are unanswered.
+    /// How many append messages are unacknowledged.
     pub inflight: usize,
-    /// Whether the peer answered within the election timeout.
+    /// Whether the peer has responded within the election timeout.
     pub recently_active: bool,
-    /// By how many milliseconds the peer's wall clock was ahead of the leader's when it last answered; `None` if unknown. The network delay of the
-    /// response makes the value slightly too low.
+    /// How far the peer's wall clock was ahead of the leader's at its last response, if known. Network delay makes the value slightly too low.
     pub clock_skew_ms: Option<i64>,
     /// The feature level that the peer's binary supports; 0 if the peer has not reported it.
     pub features: Level,
@@ -111,23 +109,20 @@ pub enum PeerState {
 }
 
 impl fmt::Display for Status {
-    /// Formats the status as one line, for scripted tests and simulator traces.
-    ///
-    /// Example: `n3 t2 follower  last 2:3 commit 3  of n2`. Node 3 is in term 2 and follows node 2. Its last entry has term 2 and index 3, and its
-    /// commit index is 3.
+    /// Formats the status as one line. `n3 t2 follower  last 2:3 commit 3  leader n2` is node 3 in term 2, whose last entry has term 2 and index 3.
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{} {} {:<9} last {} commit {}", self.node, self.term, self.role, self.last, self.commit)?;
         if let Some(leader) = self.leader.filter(|leader| *leader != self.node) {
-            write!(f, "  of {leader}")?;
+            write!(f, "  leader {leader}")?;
         }
         if self.damaged_entries > 0 {
             write!(f, "  damaged {}", self.damaged_entries)?;
         }
         if self.snapshot_lost {
-            write!(f, "  state lost")?;
+            write!(f, "  snapshot lost")?;
         }
         if self.rolled_back {
-            write!(f, "  behind")?;
+            write!(f, "  rolled back")?;
         }
         if self.paused { write!(f, "  disk full") } else { Ok(()) }
     }

@@ -1,4 +1,4 @@
-//! The errors of the log, grouped by what the caller can do about them.
+//! Errors. Their messages are written for operators, and say what to do where that is known.
 
 use std::{fmt, io};
 
@@ -16,19 +16,17 @@ pub enum LogError {
         action: &'static str,
         /// The file's name within the data directory.
         file: String,
-        /// The error of the operating system.
+        /// The underlying error.
         source: io::Error,
     },
-    /// The log refuses the call because an earlier write or sync failed. A later sync could succeed although data was lost (fsyncgate).
-    #[error(
-        "the log takes no more writes, because an earlier one failed: restart the node, so that it reads the true content of the disk"
-    )]
+    /// An earlier write or sync failed. The log refuses to continue, because a later sync could report success although data was lost ("fsyncgate").
+    #[error("the log is unusable after an earlier write error; restart the node to recover it from disk")]
     Poisoned,
     /// The disk has no space for a new file: the next segment, a snapshot, or a small file that is replaced. The old
     /// files are unchanged and the temporary file was removed. The caller may retry when there is space. Space for
     /// hard state is reserved.
     #[error(
-        "the disk is full: no space for {file}{}: free some space on the file system of the data directory",
+        "the disk is full: no space for {file}{}; free up space on the data directory's file system",
         if *.bytes == 0 { String::new() } else { format!(" ({bytes} bytes)") }
     )]
     Full {
@@ -38,7 +36,7 @@ pub enum LogError {
         bytes: u64,
     },
     /// The entries were compacted after the read was planned. A snapshot covers them.
-    #[error("{file} is gone: its entries were compacted")]
+    #[error("{file} was removed by compaction")]
     Compacted {
         /// The file's name within the data directory.
         file: String,
@@ -54,9 +52,7 @@ pub enum LogError {
         reason: String,
     },
     /// The file was written by a newer version of Quorate.
-    #[error(
-        "{file} has format version {found}, this program reads up to {max}: use a newer version of the program"
-    )]
+    #[error("{file} has format version {found}, but this binary supports at most {max}; use a newer version")]
     NewerFormat {
         /// The file's name within the data directory.
         file: String,
@@ -68,8 +64,8 @@ pub enum LogError {
     /// A snapshot holds a state of a feature level above [`crate::SnapshotOptions::max_level`]. Nothing was changed.
     #[error("{0}")]
     LevelTooNew(LevelTooNew),
-    /// A snapshot is intact, but this binary cannot read the state in it: another release wrote it, or `restore` has a defect.
-    #[error("{file}: {reason}; nothing is wrong with the disk")]
+    /// A snapshot is intact, but the state machine cannot restore it, because another release wrote it or `restore` has a bug.
+    #[error("{file}: {reason} (the file itself is intact)")]
     StateUnreadable {
         /// The file name of the snapshot.
         file: String,
@@ -77,23 +73,19 @@ pub enum LogError {
         reason: String,
     },
     /// Another process uses the data directory.
-    #[error("the data directory is in use by another process: one directory belongs to one node")]
+    #[error("the data directory is in use by another process; each node needs its own")]
     InUse,
     /// The path of the data directory names a file.
-    #[error(
-        "the data directory is a file, not a directory: move the file away or name another data directory"
-    )]
+    #[error("the data directory is a file, not a directory; move the file or choose another path")]
     NotADirectory,
     /// The data directory cannot be created or written.
-    #[error(
-        "the data directory cannot be written: {source}: check its owner, its mode and that it is not mounted read-only"
-    )]
+    #[error("the data directory is not writable: {source}; check its owner, permissions and mount options")]
     NotWritable {
-        /// The error of the operating system.
+        /// The underlying error.
         source: io::Error,
     },
     /// The directory or a file in it belongs to another cluster.
-    #[error("{file} belongs to cluster {found}, not to {expected}: use the data directory of this cluster")]
+    #[error("{file} belongs to cluster {found}, not {expected}; check the data directory")]
     ClusterMismatch {
         /// The file's name within the data directory.
         file: String,
@@ -102,18 +94,18 @@ pub enum LogError {
         /// The cluster id that the caller expected to find in the file.
         expected: ClusterId,
     },
-    /// The cluster of this directory lost its quorum, and a new cluster was made from the remaining directories.
+    /// The cluster lost its quorum and was replaced by a new one; see [`Tombstone`](crate::Tombstone).
     #[error(
-        "the cluster of this data directory was given up, and cluster {by} replaces it. A vote from this directory could revive the old \
-             cluster: start this node with an empty data directory and `quorate server --join`"
+        "the cluster of this data directory was replaced by cluster {by} after it lost its quorum. Using this directory could revive the old \
+         cluster; start this node with an empty data directory and `quorate server --join`"
     )]
     Tombstoned {
         /// The new cluster that has replaced the cluster of this data directory.
         by: ClusterId,
     },
-    /// The directory belongs to a cluster that was created with another token.
+    /// The directory belongs to a cluster with a different token.
     #[error(
-        "the data directory belongs to cluster {found}, which has another cluster token: correct the token, or use another data directory"
+        "the data directory belongs to cluster {found}, which has a different cluster token; check the token and the data directory"
     )]
     TokenMismatch {
         /// The cluster that the directory belongs to.
@@ -121,8 +113,8 @@ pub enum LogError {
     },
     /// The state in this directory was found to differ from the state of a quorum.
     #[error(
-        "the state in this data directory has diverged from that of the other nodes. Remove the cause, then start the node with an empty data \
-             directory: it gets its data from the others"
+        "the state in this data directory has diverged from the other nodes. Fix the cause, then start the node with an empty data \
+         directory so that it copies their state"
     )]
     Diverged,
     /// A peer runs on a data directory that a later incarnation has replaced.
@@ -133,7 +125,7 @@ pub enum LogError {
     },
     /// The directory belongs to another node of the cluster.
     #[error(
-        "the data directory belongs to node {found}, not to {expected}: correct the node id, or use the data directory of this node"
+        "the data directory belongs to node {found}, not {expected}; check the node id and the data directory"
     )]
     NodeMismatch {
         /// The node id that is stored in the data directory.
@@ -155,8 +147,8 @@ pub enum LogError {
     },
     /// A peer sent a `StartId` that is older than the one recorded for it. This means that a copy of the peer's data directory is in use.
     #[error(
-        "node {node} shows start {} of its data directory, but start {} is known: the node runs on an older copy of the directory, or another \
-             process runs on a copy",
+        "node {node} presented start {}, but start {} was already seen: its data directory was rolled back, or a second \
+         process is running on a copy",
         presented.number, known.number
     )]
     StaleStart {
@@ -167,10 +159,10 @@ pub enum LogError {
         /// The `StartId` that the peer sent in its handshake.
         presented: StartId,
     },
-    /// The file PEERS is full.
-    #[error("the file PEERS is full: it holds {max} nodes")]
+    /// `PEERS` is full.
+    #[error("too many peers: PEERS holds at most {max} nodes")]
     TooManyPeers {
-        /// The maximum number of peers that the file PEERS can hold.
+        /// The maximum number of peers that `PEERS` can hold.
         max: usize,
     },
 }
@@ -190,12 +182,11 @@ impl fmt::Display for Warning {
 }
 
 impl LogError {
-    /// An [`LogError::Io`] for a failed `action` on `file`.
     pub(crate) fn io(action: &'static str, file: &str, source: io::Error) -> LogError {
         LogError::Io { action, file: file.to_owned(), source }
     }
 
-    /// The error for a failed `action` that needs disk space: [`LogError::Full`] if the disk is full, else `LogError::Io`.
+    /// Like [`LogError::io`], but [`LogError::Full`] if the disk is full.
     pub(crate) fn io_or_full(action: &'static str, file: &str, source: io::Error) -> LogError {
         if [io::ErrorKind::StorageFull, io::ErrorKind::QuotaExceeded].contains(&source.kind()) {
             return LogError::Full { file: file.to_owned(), bytes: 0 };
@@ -203,7 +194,6 @@ impl LogError {
         LogError::io(action, file, source)
     }
 
-    /// A [`LogError::Corrupt`] for damage at `offset` in `file`.
     pub(crate) fn corrupt(file: &str, offset: u64, reason: impl Into<String>) -> LogError {
         LogError::Corrupt { file: file.to_owned(), offset, reason: reason.into() }
     }

@@ -1,35 +1,34 @@
-//! quorate-wal: the write-ahead log, which keeps Raft's log on disk.
+//! The write-ahead log: durable storage for Raft's entries, hard state and snapshots.
 //!
-//! After [`Log::sync`] has returned, all entries written before the call survive any crash, in order. Entries that were written but not synced may be
-//! lost in a crash, but the log never has a gap.
+//! # Guarantees
 //!
-//! Checksums detect damage. If the log can identify the damaged entries, it reports their ids, so that peers can send them again. Otherwise the log
-//! refuses to open, and the error names the file and the offset. The log never guesses.
+//! - Once [`Log::sync`] returns, everything written before it survives a crash. Unsynced writes may be lost, but the log never has a gap.
+//! - Damage is reported, never hidden. If recovery can identify the damaged entries, it returns their ids so that peers can resend them. Otherwise the log refuses to open, and the error names the file and offset.
+//! - A full disk is not fatal. The failed operation changes nothing and can be retried, and space for votes is reserved.
 //!
-//! This crate stores entries and the hard state (term and vote). It *knows nothing* of roles, quorums, peers, sockets, clocks, threads, or the
-//! meaning of a command. It accesses the disk only through the trait [`disk::Disk`].
+//! `docs/log-format.md` specifies the format, the assumptions about disks, and every recovery case.
 //!
-//! The types enforce this order when a node starts:
+//! # Usage
+//!
+//! A node starts in three steps:
 //!
 //! 1. [`DataDir::open`] locks the data directory.
-//! 2. [`Identity::open_or_create`] checks which node owns the directory.
-//! 3. [`Log::open`] takes the directory and recovers the log.
+//! 2. [`Identity::open_or_create`] checks which node owns it.
+//! 3. [`Log::open`] recovers the log; see [`Log`] for an example.
 //!
-//! `docs/log-format.md` describes the format, the crash model and each case of recovery.
+//! The crate is synchronous, starts no threads, and reaches the file system only through the [`Disk`](disk::Disk) trait, so the simulator can inject a crash at every operation.
 //!
-//! Reading order:
+//! # Reading order
 //!
-//! - [`disk`]: the trait for disk access.
-//! - `record`, `segment`, [`preallocated`]: the files of the log.
-//! - [`log`]: the writer.
-//! - `recovery`, `tail`, `salvage`: handling torn writes and damage.
-//! - `selection`: choosing the snapshot from which a node starts.
-//! - `manifest`: the file that records where the log begins.
-//! - `closed`: the proof of a clean shutdown.
-//! - `index`, [`read`]: reading entries from the disk.
-//! - [`snapshot_file`], [`snapshot_writer`], [`incoming`]: snapshots.
-//! - `compaction`, [`identity`], [`inspect`].
-//! - `plan`: creating a new cluster from the log of an old cluster or from a backup.
+//! | source | contents |
+//! |---|---|
+//! | `disk/` | the file system interface and its crash model |
+//! | `format/` | records, batches, segments and metadata files |
+//! | `log/` | appending, reading and compaction |
+//! | `recovery/` | opening a log after a crash or damage |
+//! | `snapshot/` | writing, reading and receiving snapshots |
+//! | `meta/` | node identity and the other files in the data directory |
+//! | `tools/` | offline inspection and disaster recovery |
 
 pub mod disk;
 pub mod error;

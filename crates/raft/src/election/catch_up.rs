@@ -1,19 +1,14 @@
-//! Donations: if a candidate's log lacks entries, a voter sends these entries instead of refusing the vote. Omni-Paxos (EuroSys 2023) does the same
-//! in its promise messages.
+//! Vote catch-up: a voter sends a candidate the entries it is missing, instead of refusing the vote (ADR 22). This is not in the thesis; Omni-Paxos (EuroSys 2023) does the same in its promise messages.
 //!
-//! This helps when links have failed so that only one node reaches a majority. Only that node can collect enough votes. But if its log is out of
-//! date, the voters refuse it (thesis 3.6.1). Without donations, the cluster would then have no leader.
+//! Suppose that links fail until only one node can reach a majority. Only that node can win an election, but if its log is out of date, the election restriction (thesis 3.6.1) makes the voters refuse it. Plain Raft stays leaderless.
 //!
-//! Donations are safe for these reasons:
-//! - The candidate only appends entries *after* its last entry, and only if the voter's log holds that same entry. By log matching (thesis 3.5), both
-//!   logs are equal up to that entry.
-//! - A leader created the donated entries, and they keep their indices. The effect is the same as a very late append request from that leader.
-//! - The candidate truncates nothing. Replacing its entries would need a proof that no leader counts them towards a commit.
-//! - The candidate does not acknowledge the donated entries, so no leader counts these copies. A new leader still commits entries of older terms only
-//!   by committing an entry of its own term (thesis 3.6.2).
-//! - The candidate discards the votes that it has collected, and stands again in a later term.
+//! Catch-up is safe, also in a joint membership, because:
 //!
-//! None of these reasons depends on which nodes are voters, so they also hold in a joint membership.
+//! - The candidate only appends *after* its last entry, and only if the voter has that same entry. By Log Matching (thesis 3.5), the two logs are identical up to there.
+//! - The entries were created by a leader and keep their ids, so the effect is that of a very late append request.
+//! - The candidate never truncates. That would require proof that no leader has counted the removed entries.
+//! - The candidate does not acknowledge the entries, so no leader counts these copies.
+//! - The candidate discards the votes it has collected and campaigns again in a later term.
 
 use crate::event::RaftEvent;
 use crate::raft::Raft;
@@ -23,12 +18,11 @@ use crate::types::message::{CampaignReason, Message};
 use crate::types::{EntryId, NodeId, Term};
 
 impl Raft {
-    /// Sends a candidate the entries after `last`, the end of its log, instead of refusing the vote. Entries that are not in memory are read from
-    /// disk first. Returns false if nothing can be sent, for example if this log lacks `last`, or a disk read for another peer is under way.
+    /// Sends a candidate the entries after `last`, reading them from disk if necessary. Returns false if that is not possible, for example because this log does not contain `last`.
     pub(crate) fn send_vote_catch_up(&mut self, to: NodeId, last: EntryId) -> bool {
         let holds = self.log.id_at(last.index) == Some(last);
         let (from, through) = (last.index.next(), self.log.last.index);
-        // A damaged node may donate too, if the donated entries are intact. In a cluster of two, it may hold the only copy of the last entry.
+        // Damage elsewhere in the log is no obstacle. In a two-node cluster, a damaged node may have the only copy of the last entry.
         if !self.config.vote_catch_up
             || !holds
             || self.log.damage.has_damage_between(last.index, through.next())
@@ -45,8 +39,7 @@ impl Raft {
         }
     }
 
-    /// Handles entries that a voter sent in place of a vote. This candidate appends them and requests votes again. If the entries do not
-    /// continue its log, the message counts as a refused vote in the voter's term.
+    /// Appends the entries that a voter sent in place of a vote, and campaigns again. Entries that do not extend this log count as a refused vote.
     pub(crate) fn on_vote_catch_up(&mut self, from: NodeId, term: Term, prev: EntryId, entries: Vec<Entry>) {
         let last = self.log.last;
         let received_last = entries.last().map_or(prev, |entry| entry.id);
@@ -54,7 +47,6 @@ impl Raft {
             && self.log.term_at(received_last.index).is_none_or(|term| term == received_last.term)
             && self.config.vote_catch_up;
         if self.leader().is_some() || is_known {
-            // The donation is no longer needed: a leader is known, or the log already contains the entries.
             return;
         }
         let fits = received_last.index > last.index
@@ -65,26 +57,25 @@ impl Raft {
             }
             return;
         }
-        // Skip the donated entries up to `last`: this node already holds them or has compacted them.
+        // The log may have grown since the request was sent.
         for entry in entries.into_iter().filter(|entry| entry.id.index > last.index) {
             self.log.append(entry);
         }
-        assert!(self.log.last > last, "a donation makes the log newer");
+        assert!(self.log.last > last, "catching up makes the log newer");
         self.out.events.push(RaftEvent::CaughtUpFromVoter { from, through: self.log.last });
         self.restart_pre_vote();
     }
 
-    /// Starts over with pre-votes after donated entries have extended the log. A candidate must not keep the votes that it has: a voter may have
-    /// lost its disk since, and `storage/rollback.rs` relies on such a vote being useless with a log that is newer than the one it was given for.
+    /// Starts over with a pre-vote. Votes collected so far must be discarded: a voter may have lost its disk since, and `storage/rollback.rs` relies on a forgotten vote being useless to a log newer than the one it was granted for.
     fn restart_pre_vote(&mut self) {
         if matches!(self.role, RoleState::Follower(_)) {
-            // This node lost the election before the donated entries arrived, so it requests no more votes.
+            // The election was lost before the entries arrived.
         } else if !self.may_campaign() {
-            // The new entries contain a membership in which this node is not a voter.
-            self.become_follower(None, "it is no voter any more");
+            // The new entries removed this node from the voters.
+            self.become_follower(None, "this node is no longer a voter");
         } else if self.withholds_vote(self.hard_state.term.next(), CampaignReason::ElectionTimeout) {
             // A leadership transfer released this node from its lease promise for one term only.
-            self.become_follower(None, "its lease promise holds for the next term");
+            self.become_follower(None, "a lease promise still applies to the next term");
         } else {
             self.pre_campaign();
         }

@@ -1,19 +1,13 @@
 //! Fast failover: an early election when the leader's process has died (ADR 38; extends thesis 3.4 and 9.6).
 //!
-//! When a process dies, its host closes its connections and refuses new ones. The transport reports
-//! this as [`Input::ConnectionRefused`](crate::ready::Input::ConnectionRefused). A follower that is
-//! refused by its leader stops regarding that leader as alive: it grants pre-votes, and starts its own
-//! without waiting for the election timeout.
+//! When a process dies, its host closes its connections and refuses new ones. The transport reports this as [`Input::ConnectionRefused`](crate::ready::Input::ConnectionRefused). A follower that is refused by its leader stops regarding that leader as alive: it grants pre-votes, and starts its own without waiting for the election timeout.
 //!
 //! The refusal is a hint, never proof, and safety does not depend on it:
 //! - Only pre-votes start early. While a majority hears the leader they fail, and no term is raised.
 //! - A message from the leader, or a connection that it accepts, ends the suspicion.
 //! - Lease promises are kept in full (`read/lease.rs`).
 //!
-//! All followers get the hint at about the same time, so three rules prevent a split vote. They start
-//! one after the other, in the order of their ids. A follower that grants a pre-vote postpones its own.
-//! And if two requests cross, the longer log wins, then the lower id. If all of this fails, the
-//! election timer is still running.
+//! All followers get the hint at about the same time, so three rules prevent a split vote. They start in turn, ordered by id. A follower that grants a pre-vote postpones its own. And if two requests cross, the longer log wins, then the lower id. If all else fails, the ordinary election timer still fires.
 
 use crate::config::{Config, MAX_PRIORITY};
 use crate::event::RaftEvent;
@@ -22,7 +16,7 @@ use crate::role::RoleState;
 use crate::types::message::{CampaignReason, Envelope, Message};
 use crate::types::{EntryId, NodeId, Term};
 
-/// A follower's suspicion that the leader's process has died (`election/failover.rs`).
+/// A follower's suspicion that the leader's process has died.
 #[derive(Copy, Clone, PartialEq, Eq, Hash, Debug)]
 pub(crate) struct Suspicion {
     /// The leader of the current term, which has refused a connection.
@@ -31,7 +25,7 @@ pub(crate) struct Suspicion {
     pub(crate) pre_vote_in_ticks: u64,
 }
 
-/// A request for a vote or pre-vote that arrived while this node still heard its leader (`election/failover.rs`).
+/// A vote or pre-vote request that was refused because the leader still seemed alive.
 #[derive(Clone, PartialEq, Eq, Hash, Debug)]
 pub(crate) struct EarlyRequest {
     pub(crate) request: Envelope,
@@ -89,9 +83,7 @@ impl Raft {
         }
     }
 
-    /// Remembers a request for a vote or pre-vote that this follower refuses because it hears its
-    /// leader. The sender may have noticed the leader's death first, so the request is handled again if
-    /// the hint arrives here soon.
+    /// Remembers a request that was refused because the leader seemed alive. The sender may simply have noticed the leader's death first, so the request is replayed if this node notices soon after.
     pub(crate) fn remember_early_request(&mut self, from: NodeId, term: Term, message: Message) {
         if !matches!(self.role, RoleState::Follower(Some(_))) {
             return;
@@ -115,7 +107,7 @@ impl Raft {
     /// Gives a node that was just granted a pre-vote the time to win its election.
     pub(crate) fn yield_to_pre_candidate(&mut self) {
         if self.suspicion.is_some() {
-            self.become_follower(None, "another node asks for pre-votes");
+            self.become_follower(None, "yielding to another pre-candidate");
             self.postpone_pre_vote();
         }
     }
@@ -132,13 +124,13 @@ impl Raft {
         let Config { node, heartbeat_ticks, priority, .. } = self.config;
         let ahead = self.other_voters().into_iter().filter(|voter| *voter < node && *voter != leader);
         let step_ticks = (heartbeat_ticks / STEPS_PER_HEARTBEAT).max(MIN_STEP_TICKS);
-        let lacks = u64::from(MAX_PRIORITY - priority);
-        ahead.count() as u64 * step_ticks + heartbeat_ticks * lacks / u64::from(MAX_PRIORITY)
+        let priority_gap = u64::from(MAX_PRIORITY - priority);
+        ahead.count() as u64 * step_ticks + heartbeat_ticks * priority_gap / u64::from(MAX_PRIORITY)
     }
 }
 
 /// The voters start a fifth of a heartbeat interval apart, which is ample time for an election in one
 /// data center.
 const STEPS_PER_HEARTBEAT: u64 = 5;
-/// A wait of one tick can end at once, if it begins at the end of a tick.
+/// A wait of one tick can end immediately, if it begins at the end of a tick.
 const MIN_STEP_TICKS: u64 = 2;

@@ -1,69 +1,61 @@
-//! Fitness: how suitable a node is as the leader. Fitness depends on the node's priority, on its disk speed, and on whether it recently failed as the
-//! leader. A node reports its fitness in each heartbeat response. A less fit node waits longer before it starts an election.
+//! Node health: how suitable this node is as a leader, based on its priority, its disk latency, and whether it recently failed as leader. Followers report their health in each heartbeat response.
 //!
-//! Safety does not depend on fitness. To keep the cluster available, an unfit node avoids elections only for a limited time: it may be the only node
-//! that can win (thesis 3.6.1).
+//! Safety never depends on health. An unhealthy node lets others campaign first, but only a few times, because it may be the only node that can win (thesis 3.6.1).
 
 use crate::raft::Raft;
 use crate::role::RoleState;
 use crate::types::message::PeerHealth;
 
-/// The fitness of this node to lead (`election/health.rs`).
+/// This node's own measurements and backoff timers.
 #[derive(Clone, PartialEq, Eq, Hash, Debug, Default)]
 pub(crate) struct NodeHealth {
     /// The measured write latency of this node's disk.
     pub(crate) disk: DiskLatency,
-    /// The backoff in which this node avoids becoming the leader again. It starts when the node gives up the leadership because of a disk or network problem.
+    /// Active after this node gave up leadership because of a disk or network fault. The node avoids leadership meanwhile.
     pub(crate) cooldown: Backoff,
-    /// The pause after a transfer to a node of higher priority, successful or not. While it lasts, the node starts no other such transfer.
+    /// Active after a transfer to a higher-priority node, successful or not. Rate-limits such transfers.
     pub(crate) priority_backoff: Backoff,
-    /// How many election timeouts this node has ignored, so that other nodes could campaign first. A node does this if it has priority 0 or recently
-    /// failed as the leader.
+    /// Consecutive election timeouts at which this node let others campaign first.
     pub(crate) skipped_elections: u64,
 }
 
 impl Raft {
-    /// Advances the timers in `self.health` by `elapsed` ticks.
     pub(crate) fn on_health_tick(&mut self, elapsed: u64) {
         let (timeout, busy) = (self.config.election_timeout_ticks, self.log.pending_writes() > 0);
         let slow_ticks = self.config.slow_disk_ticks();
         let NodeHealth { disk, cooldown, priority_backoff, skipped_elections: _ } = &mut self.health;
         disk.on_tick(elapsed, busy, timeout);
         priority_backoff.on_tick(elapsed);
-        // A leader that steps down because of a slow disk avoids the leadership for a while. The timer for this period (`cooldown`) is paused while the
-        // disk is still slow.
+        // The cooldown does not run out while the disk is still slow.
         if !cooldown.is_active() || disk.write_ticks(busy) < slow_ticks {
             cooldown.on_tick(elapsed);
         }
     }
 
-    /// Starts the backoff in which this node avoids the leadership, after it proved unfit to lead.
+    /// Makes this node avoid leadership for a while, after it has failed as leader.
     pub(crate) fn begin_cooldown(&mut self) {
         self.health.cooldown.begin(self.config.election_timeout_ticks);
     }
 
-    /// Builds the report that this node sends in each heartbeat response: its priority, its disk latency, and flags that show whether it could take
-    /// over as leader.
+    /// The report for heartbeat responses.
     pub(crate) fn health_report(&self) -> PeerHealth {
         let disk_ticks = self.own_disk_ticks();
         PeerHealth {
             priority: self.config.priority,
             disk_ticks: u32::try_from(disk_ticks).unwrap_or(u32::MAX),
             in_cooldown: self.health.cooldown.is_active(),
-            // The `full` flag tells the leader that this node cannot help to commit new entries. So the flag is also set while the node recovers from
-            // a data loss.
+            // The leader only needs to know that this node cannot help to commit, whatever the reason.
             full: self.is_append_blocked() || !self.log.damage.is_empty() || self.is_rolled_back(),
             may_vote: !self.withholds_votes_after_start() && self.is_eligible(),
         }
     }
 
-    /// How many ticks a write of this node's disk takes.
+    /// This node's estimated write latency.
     pub(crate) fn own_disk_ticks(&self) -> u64 {
         self.health.disk.write_ticks(self.log.pending_writes() > 0)
     }
 
-    /// Whether this node starts no election at this election timeout, so that a node that would be a better leader can go first. The node holds back
-    /// only a few times, because it may be the only node that can win.
+    /// Whether to let this election timeout pass, so that a healthier node can campaign first.
     pub(crate) fn skips_election(&mut self) -> bool {
         let alone = self.membership().voters.len() == 1;
         let unfit = self.health.cooldown.is_active() || self.config.priority == 0;
@@ -76,23 +68,22 @@ impl Raft {
     }
 }
 
-/// How many election timeouts an unfit node waits before it starts an election anyway. A node is unfit if it has priority 0 or recently failed as the leader.
+/// How many election timeouts a node skips while it is in cooldown or has priority 0.
 const MAX_SKIPPED_ELECTIONS: u64 = 2;
 
-/// How long this node's disk takes for a write.
+/// An estimate of the disk's write latency.
 #[derive(Copy, Clone, PartialEq, Eq, Hash, Debug, Default)]
 pub(crate) struct DiskLatency {
     /// How many ticks the disk has worked on its current write. 0 while the disk is idle.
     busy_ticks: u64,
     /// How many ticks the disk has been idle. The count restarts after each election timeout.
     idle_ticks: u64,
-    /// A moving mean of the duration of recent writes, in sixteenths of a tick.
+    /// An exponentially weighted moving average of the write latency, in sixteenths of a tick.
     mean_sixteenths: u64,
 }
 
 impl DiskLatency {
-    /// Advances the measurement of disk latency by `elapsed` ticks; `busy` says whether a write is pending. While the disk is idle, the mean latency
-    /// is halved every `timeout` ticks.
+    /// `busy` is whether a write is pending. While the disk is idle, the average halves every `timeout` ticks.
     pub(crate) fn on_tick(&mut self, elapsed: u64, busy: bool, timeout: u64) {
         self.busy_ticks = if busy { self.busy_ticks.saturating_add(elapsed) } else { 0 };
         self.idle_ticks = if busy { 0 } else { self.idle_ticks.saturating_add(elapsed) };
@@ -105,7 +96,7 @@ impl DiskLatency {
     /// Adds the duration of the write that just became durable to the moving mean.
     pub(crate) fn on_persisted(&mut self) {
         let sample = self.busy_ticks.min(u64::from(u32::MAX)) * 16;
-        // Subtract a quarter of the moving mean, rounded up, so that a small mean can still reach zero.
+        // Round up, so that a small average can decay to zero.
         self.mean_sixteenths -= self.mean_sixteenths.div_ceil(4);
         self.mean_sixteenths += sample / 4;
         (self.busy_ticks, self.idle_ticks) = (0, 0);
@@ -119,7 +110,7 @@ impl DiskLatency {
     }
 }
 
-/// An exponential backoff: a pause that doubles in length if it is needed again soon after it ended.
+/// An exponential backoff. Its length doubles if it is needed again soon after it ended.
 #[derive(Copy, Clone, PartialEq, Eq, Hash, Debug, Default)]
 pub(crate) struct Backoff {
     /// The ticks until the backoff period ends.
@@ -139,15 +130,13 @@ impl Backoff {
         self.len_ticks = if soon { self.len_ticks.saturating_mul(2).clamp(min, max) } else { min };
         self.left_ticks = self.len_ticks;
         self.idle_ticks = 0;
-        assert!(self.left_ticks > 0, "a pause that begins lasts for a while");
+        assert!(self.left_ticks > 0, "a backoff has a positive length");
     }
 
-    /// Whether a backoff period is in progress.
     pub(crate) fn is_active(&self) -> bool {
         self.left_ticks > 0
     }
 
-    /// Advances the backoff timer by `elapsed` ticks. After a backoff period has ended, the timer counts the ticks since that end.
     pub(crate) fn on_tick(&mut self, elapsed: u64) {
         if self.is_active() {
             self.left_ticks = self.left_ticks.saturating_sub(elapsed);
@@ -175,8 +164,8 @@ mod tests {
             assert_eq!(gauge.write_ticks(true), 2);
             gauge.on_persisted();
         }
-        assert!((1..=2).contains(&gauge.write_ticks(false)), "the mean is near the duration of a write");
+        assert!((1..=2).contains(&gauge.write_ticks(false)), "the average tracks the write latency");
         (0..200).for_each(|_| gauge.on_tick(1, false, 100));
-        assert_eq!(gauge.write_ticks(false), 0, "the mean falls while the disk is idle");
+        assert_eq!(gauge.write_ticks(false), 0, "the average decays while the disk is idle");
     }
 }

@@ -1,17 +1,13 @@
-//! Decides when a leader gives up the leadership although a quorum still answers its heartbeats. Thesis 3.10 describes the leadership transfer.
-//! Thesis 6.2 explains why heartbeats alone must not keep a node in the leader role.
+//! When a leader should give up leadership even though a quorum acknowledges its heartbeats.
 //!
-//! There are four reasons:
+//! Check-quorum (thesis 6.2) only detects a leader that is cut off. A reachable leader also yields if:
 //!
-//! - *The leader's disk is slow.* The followers form a quorum and write each entry before the leader does, so the leader's disk delays the clients.
-//!   If all disks are equally slow, the leader stays.
-//! - *The leader's disk hangs*, and the followers form a quorum without the leader.
-//! - *The network delivers heartbeats but loses entries, so nothing is committed.* For example, a link drops large messages. Another leader may have
-//!   better links. The leader stays as long as a quorum receives the entries.
-//! - *Another voter has a higher priority*, and that voter is healthy and up to date.
+//! - *Its disk is slow.* The followers persist each entry first, and clients wait for the leader. If all disks are equally slow, it stays.
+//! - *Its disk hangs*, and the followers form a quorum without it.
+//! - *Heartbeats get through but entries do not*, for example because a link drops large packets. It stays as long as a quorum receives entries.
+//! - *A healthy, up-to-date voter has a higher priority.*
 //!
-//! The first three reasons are faults. A fault must last for several election timeouts, so that a short disturbance does not change the leader. After
-//! a fault, the old leader avoids elections for a while ([`crate::election::health`]).
+//! The first three are faults. They must last for several election timeouts, so that a brief disturbance does not change the leader, and they put the node into a cooldown (`health.rs`). See ADR 17.
 
 use crate::config::MAX_PRIORITY;
 use crate::election::transfer::Transfer;
@@ -22,25 +18,24 @@ use crate::role::Leader;
 use crate::types::message::PeerHealth;
 use crate::types::{Index, NodeId};
 
-/// The measurements by which a leader decides whether another node should lead (`election/leader_health.rs`).
+/// A leader's measurements of how well it is serving.
 #[derive(Clone, PartialEq, Eq, Hash, Debug, Default)]
 pub(crate) struct LeaderHealth {
-    /// For how many ticks this node has led.
+    /// How many ticks this node has led.
     pub(crate) ticks_as_leader: u64,
-    /// For how many ticks the commit index has not advanced although the log has uncommitted entries.
+    /// Ticks since the commit index last advanced, counted while there are uncommitted entries.
     pub(crate) uncommitted_ticks: u64,
     /// Set while the leader's disk lags behind the commit index: the commit index when the lag began, and the ticks since then. Cleared
     /// once the disk reaches that index.
     pub(crate) disk_lag: Option<(Index, u64)>,
-    /// A score for how slow the leader's disk is. It rises in each tick in which the disk has long been behind the commit index, and otherwise falls.
+    /// A leaky bucket that fills while the disk lags for long, and drains otherwise.
     pub(crate) disk_lag_ticks: u64,
-    /// The reason, if the leader hands over on its own decision.
+    /// Why the leader is yielding, if it is doing so on its own initiative.
     pub(crate) step_down_reason: Option<&'static str>,
 }
 
 impl LeaderHealth {
-    /// Advances the leader's tick counters by `elapsed`. `disk_lag_ticks` measures how long the leader's disk lags behind the commit index. It ignores
-    /// lags shorter than `bound` ticks.
+    /// Lags shorter than `bound` ticks are ignored.
     pub(crate) fn on_tick(&mut self, elapsed: u64, bound: u64) {
         self.ticks_as_leader = self.ticks_as_leader.saturating_add(elapsed);
         match &mut self.disk_lag {
@@ -74,14 +69,12 @@ impl LeaderHealth {
 }
 
 impl Raft {
-    /// Updates the measurement of how long the leader's disk lags behind the commit index.
     pub(crate) fn update_disk_lag(&mut self) {
         let (persisted, commit, bound) = (self.log.persisted(), self.commit, self.config.slow_disk_ticks());
         self.role.expect_leader_mut().health.on_progress(persisted, commit, bound);
     }
 
-    /// Checks at each tick whether another node would lead better, and then starts a transfer or steps down. `disk_hangs` means that this
-    /// node's disk hangs, and that the other nodes have a quorum without this node.
+    /// Runs on every tick, and transfers leadership or steps down if another node would serve better. `disk_hangs` is only true if the other nodes form a quorum without this one.
     pub(crate) fn check_leader_health(&mut self, elapsed: u64, disk_hangs: bool) {
         let timeout = self.config.election_timeout_ticks;
         let (last, commit, slow_ticks) = (self.log.last.index, self.commit, self.config.slow_disk_ticks());
@@ -102,7 +95,7 @@ impl Raft {
             self.role.expect_leader_mut().health.step_down_reason = Some(reason);
             self.become_follower(None, reason);
         } else if is_transferring {
-            // A leadership transfer is already under way, so do not start another.
+            // One transfer at a time.
         } else if slow && let Some(to) = self.node_with_faster_disk(leader) {
             self.begin_cooldown();
             self.yield_leadership(to, DISK_SLOW);
@@ -145,7 +138,7 @@ impl Raft {
         })
     }
 
-    /// A healthy voter of higher priority to hand over to, if the leadership and the membership are stable.
+    /// A healthy voter of higher priority to hand over to, if leadership and the membership are stable.
     fn node_of_higher_priority(&self, leader: &Leader) -> Option<NodeId> {
         let own = self.config.priority;
         // A leader of priority 0 hands over as soon as it can, any other leader only after `STABLE_TIMEOUTS` election timeouts.
@@ -192,7 +185,7 @@ impl Raft {
         fit.max_by_key(rank).map(|(node, _, _)| *node)
     }
 
-    /// Starts a leadership transfer to the node `to`, on the leader's own decision.
+    /// Starts a leadership transfer on the leader's own initiative.
     pub(crate) fn yield_leadership(&mut self, to: NodeId, reason: &'static str) {
         let leader = self.role.expect_leader_mut();
         leader.health.step_down_reason = Some(reason);
@@ -204,13 +197,13 @@ impl Raft {
 
 /// The leader hands over to a node with a faster disk once its own disk has lagged for this many election timeouts in total.
 const DISK_LAG_TIMEOUTS: u64 = 2;
-/// The leader steps down if nothing was committed for this many election timeouts although followers answer heartbeats.
+/// The leader steps down if nothing commits for this many election timeouts although followers acknowledge heartbeats.
 const STALL_TIMEOUTS: u64 = 4;
-/// A leader leads for this many election timeouts before it looks for a voter of higher priority.
+/// A leader serves for this many election timeouts before it yields to a higher priority.
 const STABLE_TIMEOUTS: u64 = 4;
 
-/// Reasons for giving up the leadership, as texts.
-const DISK_SLOW: &str = "the own disk is slower than the others'";
-const DISK_HANGS: &str = "the own disk has not answered for four election timeouts";
-const ENTRIES_LOST: &str = "entries do not arrive although heartbeats do";
-const LOWER_PRIORITY: &str = "a node of higher priority is fit to lead";
+/// Reasons for giving up leadership, as logged.
+const DISK_SLOW: &str = "the local disk is slower than those of the peers";
+const DISK_HANGS: &str = "the local disk has not responded for four election timeouts";
+const ENTRIES_LOST: &str = "heartbeats reach the followers but entries do not";
+const LOWER_PRIORITY: &str = "a healthy node has a higher priority";

@@ -1,11 +1,8 @@
-//! Leadership transfer (thesis 3.10), before a leader is stopped or because another node is a better leader.
+//! Leadership transfer (thesis 3.10), used before a shutdown or when another node would be a better leader.
 //!
-//! The leader chooses a healthy voter as its successor. The successor and a quorum must be able to vote now. (With leases, a node cannot vote for a
-//! while after it starts.) If no successor is ready, the leader waits for up to two election timeouts and continues to serve clients.
+//! The leader chooses a healthy voter as its successor. The successor and a quorum must be able to vote now. (With leases, a node cannot vote for a while after it starts.) If no successor is ready, the leader waits for up to two election timeouts and continues to serve clients.
 //!
-//! Once a successor is ready, the leader stops taking proposals, brings the successor up to date, and tells it to start an election at once. Voters
-//! normally refuse candidates while they hear from a leader, but they make an exception for this election. If the successor has not taken over after
-//! one election timeout, the leader aborts the transfer and takes proposals again.
+//! Once a successor is ready, the leader stops accepting proposals, brings the successor up to date, and tells it to start an election immediately. Voters normally refuse candidates while they hear from a leader, but they make an exception for this election. If the successor has not taken over after one election timeout, the leader aborts the transfer and accepts proposals again.
 
 use crate::event::RaftEvent;
 use crate::membership::change::AdminRefusal;
@@ -18,33 +15,31 @@ use crate::storage::disk_full::DISK_FULL;
 use crate::types::NodeId;
 use crate::types::message::{CampaignReason, Message};
 
-/// A leadership transfer that is under way (`election/transfer.rs`).
+/// A leadership transfer in progress.
 #[derive(Copy, Clone, PartialEq, Eq, Hash, Debug)]
 pub(crate) struct Transfer {
     /// The ticket of the operator's request for this leadership transfer. `None` if the leader started the transfer on its own.
     pub(crate) ticket: Option<u64>,
-    /// The node that is to become the leader. If this successor cannot take over and `is_pinned` is false, the leader may choose a different successor.
+    /// The successor.
     pub(crate) to: NodeId,
-    /// Whether the leader is forbidden to switch to a different successor. True if the operator named the successor, or if the leader started this
-    /// transfer because the successor would be a better leader.
+    /// Whether the successor is fixed, because the operator named it or it was chosen for its health or priority. Otherwise the leader may switch to another one.
     pub(crate) is_pinned: bool,
-    /// The successor can take over now: the leader takes no proposals until the transfer ends.
+    /// Whether the successor is ready to take over. While it is, the leader refuses proposals.
     pub(crate) has_started: bool,
-    /// For how many ticks the leader has waited for a successor that can take over.
+    /// How many ticks the leader has waited for a successor that can take over.
     pub(crate) waited_ticks: u64,
-    /// For how many ticks the leader has refused proposals because of this transfer.
+    /// How many ticks the leader has refused proposals because of this transfer.
     pub(crate) elapsed_ticks: u64,
 }
 
 impl Transfer {
-    /// A leadership transfer to the node `to` that has not begun yet.
     pub(crate) fn new(ticket: Option<u64>, to: NodeId, is_pinned: bool) -> Transfer {
         Transfer { ticket, to, is_pinned, has_started: false, waited_ticks: 0, elapsed_ticks: 0 }
     }
 }
 
 impl Raft {
-    /// An operator wants another leader: the node `to`, or the node that can take over most quickly.
+    /// Handles an operator's request to transfer leadership to `to`, or to whichever voter can take over fastest.
     pub(crate) fn on_transfer(&mut self, ticket: u64, to: Option<NodeId>) {
         let end = match self.choose_successor(to) {
             Ok(target) if target == self.config.node => AdminOutcome::Done { node: to },
@@ -74,15 +69,13 @@ impl Raft {
         let may_lead = |node| node == self.config.node || self.membership().voters.contains(&node);
         match to {
             Some(node) if may_lead(node) => Ok(node),
-            // The new leader must be a voter that stays in the cluster. A learner may not campaign. A voter that is being removed would have to
-            // transfer the leadership again at once.
+            // The new leader must be a voter that stays in the cluster. A learner may not campaign. A voter that is being removed would have to transfer leadership again immediately.
             Some(node) => Err(AdminRefusal::NotVoter(node)),
             None => self.fastest_successor(leader).ok_or(AdminRefusal::NoSuccessor),
         }
     }
 
-    /// The voter that can take over the leadership most quickly. A voter qualifies only if it has answered within the last election timeout and can
-    /// acknowledge new entries. `None` if no other voter qualifies.
+    /// The voter that can take over fastest, among those that have responded within an election timeout and can accept entries.
     fn fastest_successor(&self, leader: &Leader) -> Option<NodeId> {
         let (membership, timeout) = (self.membership(), self.config.election_timeout_ticks);
         let is_fit = |(node, progress): &(&NodeId, &Progress)| {
@@ -96,8 +89,7 @@ impl Raft {
         leader.peers.iter().filter(is_fit).max_by_key(rank).map(|(node, _)| *node)
     }
 
-    /// Whether `node` can win an election now, according to the voters' heartbeat responses. A voter that has not answered a heartbeat yet
-    /// is assumed to be able to vote. If `node` cannot vote, it reports that when it is asked to take over.
+    /// Whether `node` could win an election now, judging by the voters' heartbeat responses. A voter that has not responded yet is assumed to be able to vote; if `node` cannot, it says so in response to `TimeoutNow`.
     pub(crate) fn can_take_over(&self, leader: &Leader, node: NodeId) -> bool {
         let timeout = self.config.election_timeout_ticks;
         let may_vote = |voter: NodeId| {
@@ -142,12 +134,12 @@ impl Raft {
             self.send(to, Message::TimeoutNow { round });
             if !self.may_campaign() {
                 // This leader was removed from the cluster, so it will get no vote request that tells it the new term. It must step down by itself.
-                self.become_follower(None, "it was removed and has handed over");
+                self.become_follower(None, "this node was removed and has transferred leadership");
             }
         }
     }
 
-    /// The target of the leadership transfer that has begun, if any. During the transfer the leader takes no proposals.
+    /// The target of the leadership transfer that has started, if any. The leader refuses proposals meanwhile.
     pub fn successor(&self) -> Option<NodeId> {
         let RoleState::Leader(leader) = &self.role else { return None };
         leader.transfer.filter(|transfer| transfer.has_started).map(|transfer| transfer.to)
@@ -179,16 +171,14 @@ impl Raft {
             } else if self.may_campaign() {
                 self.out.events.push(RaftEvent::TransferAborted { to });
             } else {
-                self.become_follower(None, "it was removed");
+                self.become_follower(None, "this node was removed");
             }
         }
     }
 
-    /// Handles `TimeoutNow`: this node campaigns at once, if the sender is its current leader. If this node may not vote now, it tells the leader, so
-    /// that the leader can choose another successor.
+    /// Handles `TimeoutNow`: this node campaigns immediately, if the sender is its current leader. If this node may not vote now, it tells the leader, so that the leader can choose another successor.
     ///
-    /// The message cancels this node's lease promises (not to vote or campaign) only up to heartbeat `round`. If a later promise is still valid, the
-    /// node does not campaign.
+    /// The message cancels this node's lease promises (not to vote or campaign) only up to heartbeat `round`. If a later promise is still valid, the node does not campaign.
     pub(crate) fn on_timeout_now(&mut self, from: NodeId, round: u64) {
         if matches!(self.role, RoleState::Leader(_)) || self.leader() != Some(from) {
             return;
@@ -202,6 +192,5 @@ impl Raft {
     }
 }
 
-/// For how many election timeouts a leader waits for a successor to become ready. One is not enough: with leases, a restarted successor may not vote
-/// for one election timeout, and only then reports that it is ready.
+/// How many election timeouts a leader waits for a successor to become ready. One is not enough: with leases, a restarted node cannot vote for a full timeout.
 const MAX_SUCCESSOR_TIMEOUTS: u64 = 2;

@@ -1,7 +1,17 @@
-//! Elections (thesis 3.4, 3.6.1, 6.2, 9.6): the election timer, pre-votes, votes, and stepping down.
+//! The election timer, voting, and the transitions between roles (thesis 3.4).
 //!
-//! Pre-vote and check-quorum belong together: an isolated node does not raise the term, and an isolated leader steps down, so that the
-//! nodes that still hear it can elect another (Howard and Abraham 2020).
+//! ```text
+//!            timeout                   pre-vote won             election won
+//! Follower ───────────▶ PreCandidate ──────────────▶ Candidate ──────────────▶ Leader
+//!     ▲                       │                          │                        │
+//!     └───────────────────────┴──────────────────────────┴────────────────────────┘
+//!       newer term, another leader, election lost, or no contact with a quorum
+//! ```
+//!
+//! Two extensions keep partial network failures from stalling the cluster, and they only work together (Howard and Abraham, "Raft does not Guarantee Liveness in the face of Network Faults", 2020):
+//!
+//! - *Pre-vote* (thesis 9.6): a node increments its term only if it could win, so an isolated node cannot depose a working leader when it returns.
+//! - *Check-quorum* (thesis 6.2): a leader that cannot reach a quorum steps down, so the nodes that still hear from it are free to elect another.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -32,8 +42,7 @@ impl Raft {
             return self.on_leader_tick(elapsed);
         }
         self.election_elapsed_ticks = self.election_elapsed_ticks.saturating_add(elapsed);
-        // With leases, this node may have promised the leader not to vote. The promise can outlast the election timer, because it is measured by the
-        // monotonic clock and not in ticks. In that case the node postpones the election and checks again at each tick.
+        // A lease promise is measured by the monotonic clock and can outlast the election timer. The election then waits for it.
         if self.election_elapsed_ticks >= self.election_due_ticks
             && !self.withholds_vote(self.hard_state.term.next(), CampaignReason::ElectionTimeout)
         {
@@ -42,17 +51,17 @@ impl Raft {
         self.on_failover_tick(elapsed);
     }
 
-    /// No leader was heard for an election timeout: stands for election, if this node can lead.
+    /// Starts a pre-vote, if this node is able to lead.
     fn on_election_timeout(&mut self) {
         self.restart_election_timer();
         if self.own_vote_pending() {
-            // The candidate's own vote is not durable yet. Another election would only raise the term.
+            // Another election would wait for the same slow disk, and only inflate the term.
             return;
         }
         if self.may_campaign() && !self.is_paused() && !self.skips_election() {
             self.pre_campaign();
         } else {
-            self.become_follower(None, "the election timer fired");
+            self.become_follower(None, "the election timeout elapsed");
         }
     }
 
@@ -61,11 +70,9 @@ impl Raft {
         matches!(&self.role, RoleState::Candidate(role) if !role.votes.contains_key(&self.config.node))
     }
 
-    /// Whether this node may stand for election. Its log must be undamaged, because a leader must be able to send all entries. It must also be a
-    /// voter of the newest membership in its log.
+    /// Whether this node may campaign. It must be a voter in its latest membership, and its log must be intact, because a leader has to be able to send every entry.
     ///
-    /// While the newest membership is not known to be committed, a voter of the previous one may stand too (thesis 4.2.2). A removed leader may be
-    /// the only node that holds the entry of its removal, and then perhaps no other node can win.
+    /// Until the latest membership is known to be committed, voters of the previous one may campaign too (thesis 4.2.2). A removed leader may have the only copy of the entry that removes it, and then be the only node that can win.
     pub(crate) fn may_campaign(&self) -> bool {
         let is_intact = self.log.damage.is_empty();
         if !is_intact || !self.is_eligible() {
@@ -79,7 +86,7 @@ impl Raft {
         })
     }
 
-    /// The newest membership in the log, committed or not. Empty at a node that joins and has not received a membership yet.
+    /// The latest membership in the log, committed or not (thesis 4.1). Empty on a joining node that has not received one yet.
     pub fn membership(&self) -> Arc<Membership> {
         self.newest_membership().map(|(_, membership)| Arc::clone(membership)).unwrap_or_default()
     }
@@ -90,27 +97,25 @@ impl Raft {
         voters.union(voters_outgoing).copied().filter(|node| *node != self.config.node).collect()
     }
 
-    /// Restarts the election timer with a new random delay, so that two nodes do not campaign at the same time again and again (thesis
-    /// 3.4). The lower the priority of this node, the longer it waits, up to half an election timeout more.
+    /// Restarts the election timer. The timeout is randomized to break split votes (thesis 3.4), and a low priority adds up to half a timeout.
     pub(crate) fn restart_election_timer(&mut self) {
         let timeout = self.config.election_timeout_ticks;
-        let lacks = u64::from(MAX_PRIORITY.saturating_sub(self.config.priority));
-        let delay = timeout * lacks / (2 * u64::from(MAX_PRIORITY));
+        let priority_gap = u64::from(MAX_PRIORITY.saturating_sub(self.config.priority));
+        let delay = timeout * priority_gap / (2 * u64::from(MAX_PRIORITY));
         self.suspicion = None;
         self.election_elapsed_ticks = 0;
         self.election_due_ticks = timeout + self.rng.below(timeout) + delay;
-        assert!(self.election_due_ticks < 2 * timeout + delay, "the random share is below one timeout");
+        assert!(self.election_due_ticks < 2 * timeout + delay, "the jitter is below one timeout");
     }
 
-    /// Whether this node has heard from a leader within the election timeout. If so, it refuses votes and does not adopt a candidate's term (thesis
-    /// 4.2.3, 9.6). Always true at a leader, until it steps down, for example by check-quorum.
+    /// Whether this node is the leader or has heard from one within the election timeout. Such a node refuses votes and ignores the candidate's term (thesis 4.2.3, 9.6).
     pub(crate) fn has_live_leader(&self) -> bool {
         // At a follower with a known leader, the election timer measures the time since the leader's last message: nothing else restarts it.
         let is_heard = self.election_elapsed_ticks < self.config.election_timeout_ticks;
         matches!(self.role, RoleState::Leader(_)) || self.leader().is_some() && is_heard
     }
 
-    /// Becomes a follower of `leader`, if known, in the current term. A leader that steps down reports `reason` and answers all waiting requests.
+    /// Becomes a follower in the current term. A leader logs `reason` and fails its pending reads and admin requests.
     pub(crate) fn become_follower(&mut self, leader: Option<NodeId>, reason: &'static str) {
         if let RoleState::Leader(role) = &mut self.role {
             assert!(leader.is_none(), "a term has one leader");
@@ -135,9 +140,9 @@ impl Raft {
         self.role = RoleState::Follower(leader);
     }
 
-    /// Asks the voters whether this node would win, before it raises the term (thesis 9.6).
+    /// Starts a pre-vote: asks whether this node would win the next term, without entering it (thesis 9.6).
     pub(crate) fn pre_campaign(&mut self) {
-        assert!(!matches!(self.role, RoleState::Leader(_)), "a leader does not stand for election");
+        assert!(!matches!(self.role, RoleState::Leader(_)), "a leader does not campaign");
         let term = self.hard_state.term.next();
         self.out.events.push(RaftEvent::PreVoteStarted(term));
         let (last, two_voters) = (self.log.last, self.only_other_voter().is_some());
@@ -148,12 +153,12 @@ impl Raft {
         self.on_vote(self.config.node, true);
     }
 
-    /// Stands for election with a new term and a vote for itself. The requests leave once both are durable.
+    /// Starts an election: increments the term and votes for itself (thesis 3.4). The vote requests are sent once both are durable.
     fn campaign(&mut self, reason: CampaignReason) {
-        assert!(!matches!(self.role, RoleState::Leader(_)), "a leader does not stand for election");
-        assert!(self.may_campaign(), "only a voter stands for election");
+        assert!(!matches!(self.role, RoleState::Leader(_)), "a leader does not campaign");
+        assert!(self.may_campaign(), "only a voter campaigns");
         let term = self.hard_state.term.next();
-        assert!(!self.withholds_vote(term, reason), "a node keeps its promise not to stand for election");
+        assert!(!self.withholds_vote(term, reason), "a node keeps its promise not to campaign");
         self.set_hard_state(HardState { term, vote: Some(self.config.node), ..self.hard_state });
         self.restart_election_timer();
         self.role = RoleState::Candidate(Candidate::default());
@@ -164,13 +169,7 @@ impl Raft {
         }
     }
 
-    /// Starts an election at once, without a pre-vote. Voters consider the vote request even if they have recently heard from a leader.
-    ///
-    /// Does nothing if this node:
-    /// - is the leader;
-    /// - is not allowed to be a candidate;
-    /// - is already a candidate, and its own vote is not durable yet;
-    /// - has promised a leader not to start an election.
+    /// Starts an election without a pre-vote, on behalf of an operator or the old leader. Voters consider it even if they have a live leader. Does nothing if this node cannot campaign right now.
     pub(crate) fn on_campaign(&mut self, reason: CampaignReason) {
         let leads = matches!(self.role, RoleState::Leader(_));
         if leads || self.own_vote_pending() || !self.may_campaign() || self.is_paused() {
@@ -183,8 +182,7 @@ impl Raft {
         }
     }
 
-    /// Answers a pre-vote request without changing this node's term or vote. A refusal carries this node's term, so that a pre-candidate with a lower
-    /// term can adopt it. Otherwise that pre-candidate would be refused for ever.
+    /// Responds to a pre-vote request without changing term or vote (thesis 9.6). A refusal carries this node's term; otherwise a pre-candidate with a lower term would be refused forever.
     pub(crate) fn on_pre_vote_request(&mut self, from: NodeId, term: Term, last: EntryId, two_voters: bool) {
         let has_live_leader = self.has_live_leader();
         if has_live_leader {
@@ -196,11 +194,11 @@ impl Raft {
             return self.send_with_term(term, from, Message::PreVoteRequest { last, two_voters });
         }
         let would_consider = term > self.hard_state.term && !has_live_leader;
-        let lacks = would_consider && self.last_for_voting() > last;
-        if lacks && self.send_vote_catch_up(from, last) {
+        let is_outdated = would_consider && self.last_for_voting() > last;
+        if is_outdated && self.send_vote_catch_up(from, last) {
             return;
         }
-        let may_win = would_consider && !lacks && self.may_vote(two_voters);
+        let may_win = would_consider && !is_outdated && self.may_vote(two_voters);
         let granted = may_win && !self.withholds_vote(term, CampaignReason::ElectionTimeout);
         if may_win && !granted {
             self.emit_vote_withheld(from);
@@ -212,7 +210,7 @@ impl Raft {
         self.send_with_term(term, from, Message::PreVoteResponse { granted });
     }
 
-    /// Handles a vote response, and records the voter's wall clock. If the response is late, this node may already be the leader.
+    /// A late response still supplies a clock reading, even if this node has already won.
     pub(crate) fn on_vote_response(&mut self, from: NodeId, granted: bool, wall_ms: u64) {
         self.record_peer_clock(from, 0, wall_ms);
         if let RoleState::Candidate(role) = &mut self.role {
@@ -243,8 +241,7 @@ impl Raft {
         }
     }
 
-    /// A node votes once in a term, and only for a candidate whose log is at least as new as its own (thesis 3.6.1). Logs are compared by
-    /// the term of the last entry first, then by its index.
+    /// Grants at most one vote per term, which gives Election Safety (thesis 3.4), and only to a candidate whose log is at least as up-to-date as this one, which gives Leader Completeness (thesis 3.6.1). [`EntryId`]'s ordering is that comparison: by term, then by index.
     pub(crate) fn on_vote_request(
         &mut self,
         from: NodeId,
@@ -256,16 +253,16 @@ impl Raft {
             self.emit_vote_withheld(from);
             return self.send_vote_response(from, false);
         }
-        let free = match self.hard_state.vote {
+        let can_vote = match self.hard_state.vote {
             _ if !self.may_vote(two_voters) => false,
             None => self.leader().is_none(),
             Some(voted_for) => voted_for == from,
         };
-        let refused = self.last_for_voting() > last;
-        if free && refused && self.send_vote_catch_up(from, last) {
+        let is_outdated = self.last_for_voting() > last;
+        if can_vote && is_outdated && self.send_vote_catch_up(from, last) {
             return;
         }
-        if !free || refused {
+        if !can_vote || is_outdated {
             return self.send_vote_response(from, false);
         }
         if self.hard_state.vote.is_none() {
@@ -273,20 +270,19 @@ impl Raft {
             self.restart_election_timer();
         }
         self.send_vote_response(from, true);
-        assert!(self.hard_state.vote == Some(from), "a vote is remembered before it is told");
+        assert!(self.hard_state.vote == Some(from), "a vote is recorded before it is sent");
     }
 
-    /// Answers a vote request. A granted vote is sent only after it is durable.
+    /// A granted vote is sent only once it is durable (thesis 3.8).
     pub(crate) fn send_vote_response(&mut self, to: NodeId, granted: bool) {
         let response = Message::VoteResponse { granted, wall_ms: self.wall_ms };
         if granted { self.send_after_sync(to, response) } else { self.send(to, response) }
     }
 
-    /// Becomes the leader and appends a no-op, which commits the entries of earlier terms (thesis 3.6.2) and allows reads (6.4). No copy of an entry
-    /// counts for a commit until it is reported as durable, not even the leader's own copy.
+    /// Becomes leader and appends a no-op. Committing it also commits the entries of earlier terms (thesis 3.6.2) and enables reads (thesis 6.4). `clocks` are the wall clocks that the voters reported.
     fn become_leader(&mut self, clocks: BTreeMap<NodeId, u64>) {
         assert!(self.hard_state.vote == Some(self.config.node), "a leader has voted for itself");
-        assert!(self.log.damage.is_empty(), "a leader has all bytes of its log");
+        assert!(self.log.damage.is_empty(), "a leader's log is intact");
         self.role = RoleState::Leader(Box::new(Leader {
             term_start_index: self.log.last.index.next(),
             // The time between two leaders does not count: the uptime may lag behind real time, but must never run ahead of it.
@@ -299,6 +295,6 @@ impl Raft {
         self.health.skipped_elections = 0;
         self.out.events.push(RaftEvent::BecameLeader(self.hard_state.term));
         let noop = self.append_as_leader(Payload::Noop, self.wall_ms);
-        assert!(noop.term == self.hard_state.term, "the first entry of a leader is of its own term");
+        assert!(noop.term == self.hard_state.term, "a leader's first entry has its term");
     }
 }

@@ -1,19 +1,19 @@
-//! The damage of a log: entries whose ids are known and whose bytes are lost, and perhaps a lost snapshot. The node may have acknowledged
-//! the entries, so it must not discard their ids. Only peers can send the bytes back ("Protocol-Aware Recovery", FAST 2018).
+//! Tracks damaged entries, whose ids are known but whose contents are lost, and a lost snapshot.
+//!
+//! The node may have acknowledged these entries, so it must keep their ids and vote as if it still had them (Alagappan et al., "Protocol-Aware Recovery for Consensus-Based Storage", FAST 2018). `storage/repair.rs` fetches the contents from peers.
 
 use crate::types::entry::Entry;
 use crate::types::{EntryId, Index, WriteNumber};
 
-/// The damage of this node's log. Empty unless the node started on a damaged disk.
+/// Empty unless the node started from a damaged disk.
 #[derive(Clone, PartialEq, Eq, Hash, Debug, Default)]
 pub(crate) struct Damage {
-    /// The damaged entries. Invariant: indices rise strictly, all after the base of the log.
+    /// The damaged entries. Invariant: indices strictly increase, all after the base of the log.
     entries: Vec<DamagedEntry>,
     /// The snapshot that covered the compacted entries is lost. No entry can be applied until a peer sends a snapshot.
     pub(crate) snapshot_lost: bool,
 }
 
-/// A damaged entry.
 #[derive(Clone, PartialEq, Eq, Hash, Debug)]
 struct DamagedEntry {
     id: EntryId,
@@ -69,8 +69,7 @@ impl Damage {
         self.through(|state| !matches!(state, RepairState::Written(_)))
     }
 
-    /// Returns 0 if the snapshot is lost. Otherwise finds the first damaged entry for which `matters` is true, and returns the index before it.
-    /// Returns `u64::MAX` if there is no such entry.
+    /// The index before the first damaged entry for which `matters` is true, or `u64::MAX` if there is none. 0 if the snapshot is lost.
     fn through(&self, matters: impl Fn(&RepairState) -> bool) -> Index {
         match self.entries.iter().find(|slot| matters(&slot.state)) {
             _ if self.snapshot_lost => Index(0),
@@ -118,12 +117,12 @@ impl Damage {
         true
     }
 
-    /// Whether any repair waits for a disk write to begin. A repair is an intact copy of a damaged entry, received from a peer.
+    /// Whether a received copy still has to be written.
     pub(crate) fn has_unwritten(&self) -> bool {
         self.entries.iter().any(|slot| matches!(slot.state, RepairState::Received(_)))
     }
 
-    /// Returns the entries that peers have sent to replace damaged entries, in log order. Marks them as part of the disk write with the given `number`.
+    /// Assigns the received copies to write `number`, and returns them in log order.
     pub(crate) fn begin_write(&mut self, number: WriteNumber) -> Vec<Entry> {
         let mut repaired = Vec::new();
         for slot in &mut self.entries {
@@ -135,7 +134,7 @@ impl Damage {
         repaired
     }
 
-    /// Called when all writes up to `number` are durable. If these writes contain a new copy of a damaged entry, that entry now counts as repaired.
+    /// Forgets the entries whose copies are now durable.
     pub(crate) fn on_persisted(&mut self, number: WriteNumber) {
         self.entries.retain(|slot| !matches!(slot.state, RepairState::Written(write) if write <= number));
     }

@@ -1,5 +1,13 @@
-//! The in-memory view of the Raft log (thesis 3.3, 3.5): the newest entries, the term of every entry, and the persisted index. This module does not
-//! access the disk. It only tracks which disk writes the node has requested, and which of them are durable.
+//! The in-memory view of the Raft log (thesis 3.5).
+//!
+//! ```text
+//!   in the snapshot │ on disk only │           window (in memory)             │
+//! ──────────────────┼──────────────┼─────────────┬─────────────────┬──────────┤
+//!                  base       window_first   persisted         unwritten     last
+//!                                                └ pending writes ─┘
+//! ```
+//!
+//! The term of every entry after `base` is known, even if the entry itself has left the window. This module does no I/O: it tracks which writes were requested and which are durable. `damage` tracks entries that the disk has lost, and `time` assigns timestamps to new entries.
 
 pub(crate) mod damage;
 pub(crate) mod time;
@@ -14,7 +22,7 @@ use crate::types::entry::{Entry, Membership, Payload};
 use crate::types::snapshot::SnapshotMeta;
 use crate::types::{EntryId, Index, Term, WriteNumber};
 
-/// The log. Older entries are on disk only, but their terms are known here, as runs of equal terms.
+/// The log of one node. See the module documentation for the meaning of its indices.
 #[derive(Clone, Hash, Debug)]
 pub(crate) struct RaftLog {
     /// The entry before the first one in the log: the last compacted entry, or `EntryId::ZERO`.
@@ -25,9 +33,9 @@ pub(crate) struct RaftLog {
     pub(crate) last_timestamp_ms: u64,
     /// The cluster uptime in the header of the last entry, in milliseconds.
     pub(crate) last_uptime_ms: u64,
-    /// The first entry of each run of equal terms. Invariant: terms and indices rise strictly, the first follows `base`.
+    /// The first entry of each run of equal terms. Invariant: terms and indices strictly increase, the first follows `base`.
     pub(crate) term_starts: Vec<EntryId>,
-    /// The membership entries of the whole log. Invariant: indices rise strictly.
+    /// The membership entries of the whole log. Invariant: indices strictly increase.
     pub(crate) memberships: Vec<(Index, Arc<Membership>)>,
     /// The newest entries. Invariant: consecutive, and the last of them, if any, is `last`.
     pub(crate) window: VecDeque<Entry>,
@@ -39,24 +47,23 @@ pub(crate) struct RaftLog {
     max_window_bytes: usize,
     /// Up to this index, the disk holds the current version of every entry, except for damaged entries. Invariant: at most `last`.
     persisted: Index,
-    /// The first entry that has not been part of a write. Invariant: at most one past `last`.
+    /// The first entry that has not been submitted to the disk. Invariant: at most one past `last`.
     pub(crate) unwritten: Index,
     pub(crate) writes: PendingWrites,
     /// The damaged entries of the log, and whether the snapshot is lost.
     pub(crate) damage: Damage,
 }
 
-/// The writes that are under way, in order of their numbers.
+/// The writes that are not durable yet, oldest first.
 #[derive(Clone, Default, Debug)]
 pub(crate) struct PendingWrites(pub(crate) VecDeque<PendingWrite>);
 
-/// Pending writes are deliberately left out of the hash. The simulator's state explorer identifies states by their hash, and compares pending writes
-/// separately.
+/// Hashes nothing: the model checker identifies states by their hash, and compares pending writes separately.
 impl Hash for PendingWrites {
     fn hash<H: Hasher>(&self, _: &mut H) {}
 }
 
-/// A write that was handed to the disk and is not known to be durable.
+/// A write that was submitted to the disk and is not known to be durable.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(crate) struct PendingWrite {
     pub(crate) number: WriteNumber,
@@ -77,20 +84,25 @@ impl RaftLog {
         let covered_through = snapshot.as_ref().map_or(base.index, |snapshot| snapshot.last.index);
         assert!(
             damaged.iter().all(|id| id.index > covered_through && id.index <= last.index),
-            "damage is in the log"
+            "damaged entries are in the log"
         );
-        assert!(last >= base, "the log ends where it begins, or later");
-        assert!(term_starts.is_sorted_by(|a, b| a.term < b.term && a.index < b.index), "runs of terms rise");
+        assert!(last >= base, "the last entry is not before the base");
+        assert!(
+            term_starts.is_sorted_by(|a, b| a.term < b.term && a.index < b.index),
+            "term starts strictly increase"
+        );
         match term_starts.first() {
-            Some(first) => assert!(first.index == base.index.next(), "the first run begins after the base"),
-            None => assert!(last == base, "only an empty log has no runs"),
+            Some(first) => {
+                assert!(first.index == base.index.next(), "the first term starts right after the base")
+            }
+            None => assert!(last == base, "only an empty log has no term starts"),
         }
-        assert!(memberships.windows(2).all(|pair| pair[0].0 < pair[1].0), "memberships stand in log order");
+        assert!(memberships.windows(2).all(|pair| pair[0].0 < pair[1].0), "memberships are in log order");
         if let Some(entry) = tail.last() {
             assert!(entry.id == last, "the window ends with the last entry");
         }
         if let (Some(entry), Some(id)) = (tail.first(), damaged.last()) {
-            assert!(entry.id.index > id.index, "the window begins above all damage");
+            assert!(entry.id.index > id.index, "the window starts after the last damaged entry");
         }
         assert!(tail.is_sorted_by(|a, b| a.id.index.next() == b.id.index), "the window is consecutive");
         // Without an entry in memory, the last timestamp and uptime come from the snapshot.
@@ -155,17 +167,16 @@ impl RaftLog {
         self.window_bytes - self.committed_bytes
     }
 
-    /// Whether the in-memory window takes no more entries, because the disk or the state machine lags too far.
+    /// Whether to stop accepting entries because the disk or the state machine is too far behind.
     ///
-    /// Only committed entries count, because they are certain to be evicted later. Counting uncommitted entries could cause a deadlock: committing
-    /// them may need one more entry, such as a new leader's no-op. The leader limits them by `max_uncommitted_bytes`.
+    /// Only committed entries count, because only they are certain to be evicted. Counting uncommitted ones could deadlock: committing them may take one more entry, such as a new leader's no-op. `max_uncommitted_bytes` bounds those.
     pub(crate) fn is_full(&self) -> bool {
         self.committed_bytes >= self.max_window_bytes.saturating_mul(2)
     }
 
     /// Updates `committed_bytes` when the commit index advances from `before` to `commit`.
     pub(crate) fn on_committed(&mut self, before: Index, commit: Index) {
-        assert!(before <= commit && commit <= self.last.index, "the commit index rises within the log");
+        assert!(before <= commit && commit <= self.last.index, "the commit index advances within the log");
         let first = before.next().max(self.window_first());
         if first <= commit {
             let range = self.window_position(first)..=self.window_position(commit);
@@ -219,10 +230,10 @@ impl RaftLog {
     /// Appends an entry.
     ///
     /// # Panics
-    /// If it does not follow the last entry, or its term or timestamp is lower.
+    /// If it does not directly follow the last entry, or has a lower term.
     pub(crate) fn append(&mut self, entry: Entry) {
         assert!(entry.id.index == self.last.index.next(), "the log has no gaps");
-        assert!(entry.id.term >= self.last.term, "terms never fall along the log");
+        assert!(entry.id.term >= self.last.term, "terms never decrease along the log");
         if self.last.index == self.base.index || entry.id.term > self.last.term {
             self.term_starts.push(entry.id);
         }
@@ -233,7 +244,7 @@ impl RaftLog {
         (self.last_timestamp_ms, self.last_uptime_ms) = (entry.timestamp_ms, entry.uptime_ms);
         self.window_bytes += entry.window_bytes();
         self.window.push_back(entry);
-        assert!(self.unwritten <= self.last.index, "a new entry waits for its write");
+        assert!(self.unwritten <= self.last.index, "a new entry is unwritten");
     }
 
     /// Removes the entry at `from` and all after it. The caller appends others in the same step.
@@ -243,9 +254,9 @@ impl RaftLog {
     pub(crate) fn truncate(&mut self, from: Index) {
         assert!(from > self.base.index && from <= self.last.index, "only entries of the log are truncated");
         let keep = from.prev();
-        let term = self.term_at(keep).expect("the place before an entry of the log has a term");
+        let term = self.term_at(keep).expect("the entry before a truncation has a known term");
         while self.window.back().is_some_and(|entry| entry.id.index >= from) {
-            let entry = self.window.pop_back().expect("it was looked at just now");
+            let entry = self.window.pop_back().expect("checked by the loop condition");
             self.window_bytes -= entry.window_bytes();
         }
         self.term_starts.truncate(self.term_starts.partition_point(|first| first.index < from));
@@ -254,8 +265,7 @@ impl RaftLog {
         self.persisted = self.persisted.min(keep);
         self.unwritten = self.unwritten.min(from);
         self.damage.truncate(from);
-        // A write under way may contain removed entries. Its acknowledgement must not count for the entries that replace them (the "append
-        // ABA race" of etcd/raft).
+        // A write in progress may contain removed entries. Its acknowledgement must not count for the entries that replace them (the "append ABA race" of etcd/raft).
         for write in &mut self.writes.0 {
             write.through = write.through.min(keep);
         }
@@ -301,7 +311,7 @@ impl RaftLog {
         let last = meta.last;
         let keeps = self.term_at(last.index) == Some(last.term);
         let restores = keeps && self.damage.snapshot_lost;
-        assert!(last.index > self.base.index || restores, "the log never begins earlier than it did");
+        assert!(last.index > self.base.index || restores, "the base never decreases");
         if !keeps || last == self.last {
             (self.last_timestamp_ms, self.last_uptime_ms) = (meta.timestamp_ms, meta.uptime_ms);
         }
@@ -325,12 +335,12 @@ impl RaftLog {
         assert!(self.base == last, "the log begins where the snapshot ends");
     }
 
-    /// Whether entries wait for a write.
+    /// Whether any entry has not been submitted to the disk.
     pub(crate) fn has_unwritten(&self) -> bool {
         self.unwritten <= self.last.index
     }
 
-    /// How many writes are not known to be durable.
+    /// The number of writes that are not known to be durable.
     pub(crate) fn pending_writes(&self) -> usize {
         self.writes.0.len()
     }
@@ -343,9 +353,12 @@ impl RaftLog {
         max_bytes: usize,
         installs: bool,
     ) -> Vec<Entry> {
-        assert!(self.writes.0.back().is_none_or(|write| write.number < number), "write numbers only rise");
+        assert!(
+            self.writes.0.back().is_none_or(|write| write.number < number),
+            "write numbers only increase"
+        );
         let unwritten = self.entries(self.unwritten, self.last.index, max_bytes);
-        let entries = unwritten.expect("entries that wait for a write are in memory");
+        let entries = unwritten.expect("unwritten entries are in memory");
         let through = entries.last().map_or(self.last.index, |entry| entry.id.index);
         self.unwritten = through.next();
         let carries_log = installs || !entries.is_empty();
@@ -355,7 +368,10 @@ impl RaftLog {
 
     /// Records the start of a disk write that contains no entries. The write may contain the term and the vote. Unwritten entries wait for a later write.
     pub(crate) fn begin_write_without_entries(&mut self, number: WriteNumber) {
-        assert!(self.writes.0.back().is_none_or(|write| write.number < number), "write numbers only rise");
+        assert!(
+            self.writes.0.back().is_none_or(|write| write.number < number),
+            "write numbers only increase"
+        );
         let through = self.written_through();
         self.writes.0.push_back(PendingWrite { number, through, carries_log: false });
     }
@@ -364,11 +380,11 @@ impl RaftLog {
     /// as unwritten again. Returns whether the failed write contained more than the term and the vote.
     pub(crate) fn on_disk_full(&mut self, from: WriteNumber) -> bool {
         let refused = self.writes.0.iter().find(|write| write.number == from);
-        let carried_log = refused.expect("a write that is refused is under way").carries_log;
+        let carried_log = refused.expect("only a pending write can fail").carries_log;
         self.writes.0.truncate(self.writes.0.partition_point(|write| write.number < from));
         self.damage.on_disk_full(from);
         self.unwritten = self.written_through().max(self.base.index).next();
-        assert!(self.unwritten <= self.last.index.next(), "entries that wait for a write are in the log");
+        assert!(self.unwritten <= self.last.index.next(), "unwritten entries are in the log");
         carried_log
     }
 
@@ -382,7 +398,7 @@ impl RaftLog {
     pub(crate) fn on_persisted(&mut self, number: WriteNumber) -> bool {
         let mut advanced = false;
         while self.writes.0.front().is_some_and(|write| write.number <= number) {
-            let write = self.writes.0.pop_front().expect("it was looked at just now");
+            let write = self.writes.0.pop_front().expect("checked by the loop condition");
             self.persisted = self.persisted.max(write.through);
             advanced = true;
         }
@@ -410,7 +426,7 @@ impl RaftLog {
 
     /// Removes the oldest entry from memory. That entry must already be committed.
     fn evict_first(&mut self) {
-        let bytes = self.window.pop_front().expect("the window holds an entry").window_bytes();
+        let bytes = self.window.pop_front().expect("the window is not empty").window_bytes();
         self.window_bytes -= bytes;
         self.committed_bytes -= bytes;
     }
@@ -433,7 +449,7 @@ impl RaftLog {
     fn window_position(&self, index: Index) -> usize {
         let first = self.window_first();
         assert!(index >= first && index <= self.last.index, "the index is in the window");
-        usize::try_from(index.0 - first.0).expect("the window is in memory, so its length fits a usize")
+        usize::try_from(index.0 - first.0).expect("a window offset fits in a usize")
     }
 }
 

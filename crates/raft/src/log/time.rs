@@ -1,17 +1,12 @@
-//! The timestamps of entries (not in the thesis). They come from the leader's wall clock, but stay close to the clocks of a quorum.
+//! Entry timestamps (ADR 16; not in the thesis). They come from the leader's wall clock, but stay close to the clocks of a quorum.
 //!
-//! All nodes use these timestamps to expire replicated data, and timestamps never decrease. Without a limit, a leader whose clock is a year ahead
-//! would expire all such data at once.
+//! All nodes use these timestamps to expire replicated data, and timestamps never decrease. Without a limit, a leader whose clock is a year ahead would expire all such data at once.
 //!
-//! Each heartbeat response and each vote carries the sender's wall clock. From these readings and its own clock, the leader computes the *quorum
-//! time*: the latest time that the clocks of a quorum have all reached. If only a minority of the clocks is wrong, the quorum time lies between two
-//! correct clocks.
+//! Each heartbeat response and each vote carries the sender's wall clock. From these readings and its own clock, the leader computes the *quorum time*: the latest time that the clocks of a quorum have all reached. If only a minority of the clocks is wrong, the quorum time lies between two correct clocks.
 //!
-//! An entry's timestamp is the leader's clock, clamped to the quorum time plus or minus
-//! [`Config::max_clock_skew_ms`](crate::config::Config::max_clock_skew_ms). There are three special cases:
+//! An entry's timestamp is the leader's clock, clamped to the quorum time plus or minus [`Config::max_clock_skew_ms`](crate::config::Config::max_clock_skew_ms). There are three special cases:
 //!
-//! - The readings are old, for example because the leader's process was suspended. Then the upper limit grows: if the readings are one minute old,
-//!   the timestamp may be one minute ahead of the quorum time.
+//! - The readings are old, for example because the leader's process was suspended. Then the upper limit grows: if the readings are one minute old, the timestamp may be one minute ahead of the quorum time.
 //! - The leader has no readings from a quorum yet. Then timestamps continue from the previous entry's timestamp, at half the speed of real time.
 //! - The previous entry's timestamp is ahead of the clocks. Then timestamps also advance at half speed, and data expires a little later.
 //!
@@ -25,13 +20,12 @@ use crate::replication::progress::Progress;
 use crate::role::{Leader, RoleState};
 use crate::types::NodeId;
 
-/// The leader's state for comparing the members' wall clocks (`log/time.rs`). The last clock reading of each peer is in `Progress`.
+/// The leader's view of the members' wall clocks. Each peer's last reading is in its `Progress`.
 #[derive(Clone, PartialEq, Eq, Hash, Debug, Default)]
 pub(crate) struct Clocks {
-    /// The latest time that the wall clocks of a quorum have reached, in milliseconds since 1970; 0 until a quorum has reported its clocks.
+    /// The latest time that the wall clocks of a quorum have reached, in milliseconds since the Unix epoch; 0 until a quorum has reported its clocks.
     pub(crate) quorum_time_ms: u64,
-    /// When the leader sent a heartbeat that a quorum has since answered, in milliseconds since the election. The answers carry the peers' wall clock
-    /// readings. The leader uses this send time to compute the maximum age of those readings.
+    /// When the leader sent a heartbeat that a quorum has since answered, in milliseconds since the election. The responses carry the peers' wall clock readings. The leader uses this send time to compute the maximum age of those readings.
     pub(crate) sampled_after_ms: u64,
     /// The number and the send time of a heartbeat round. Once a quorum has answered that round, the send time is stored in `sampled_after_ms`.
     pub(crate) timed_round: Option<(u64, u64)>,
@@ -47,9 +41,9 @@ pub(crate) struct Clocks {
 pub(crate) struct ClockReading {
     /// The heartbeat round whose response carried the clock reading. Readings from older rounds are ignored.
     pub(crate) round: u64,
-    /// The wall clock that the peer reported, in milliseconds since 1970. Network delay is not added: a lower bound of the peer's time is enough.
+    /// The wall clock that the peer reported, in milliseconds since the Unix epoch. Network delay is not added: a lower bound of the peer's time is enough.
     pub(crate) wall_ms: u64,
-    /// How many milliseconds the peer's clock was ahead of the leader's, if the answer came quickly enough to tell.
+    /// How many milliseconds the peer's clock was ahead of the leader's, if the response came quickly enough to tell.
     pub(crate) skew_ms: Option<i64>,
 }
 
@@ -79,7 +73,7 @@ impl Leader {
 }
 
 impl Raft {
-    /// Updates the wall clock. Entries and answers carry it; no timer depends on it.
+    /// Updates the wall clock, in milliseconds since the Unix epoch. It only affects timestamps, never timers.
     pub fn set_wall_clock(&mut self, wall_ms: u64) {
         self.wall_ms = wall_ms;
     }
@@ -104,7 +98,7 @@ impl Raft {
         own_ms.clamp(reached.saturating_sub(bound), reached.saturating_add(ahead_ms)).max(slow)
     }
 
-    /// The time that this leader would give to an entry now, in milliseconds since 1970. None if this node does not lead.
+    /// The timestamp that an entry appended now would get, or `None` if this node is not the leader.
     pub fn next_entry_ms(&self) -> Option<u64> {
         self.role.as_leader().map(|leader| self.entry_timestamp(leader, self.wall_ms))
     }
@@ -122,9 +116,7 @@ impl Raft {
             peer.clock = None;
             return;
         }
-        // An old response would give a wrong clock skew, so measure the skew only from a recent response. The age of the response is estimated as the
-        // time since the last periodic heartbeat (`sent_ms`). A response does not count as recent if it answers an earlier heartbeat, or if this
-        // node's clock has jumped back.
+        // Network delay would distort the skew, so measure it only from prompt responses to the latest periodic heartbeat.
         let (periodic_round, sent_ms) = leader.clocks.periodic_round;
         let age_ms =
             (periodic_round > 0 && round >= periodic_round).then(|| own_ms.checked_sub(sent_ms)).flatten();
@@ -156,7 +148,7 @@ impl Raft {
     }
 }
 
-/// `one` minus `other` in milliseconds, limited to the range of the result.
+/// `one - other`, saturating.
 fn difference(one: u64, other: u64) -> i64 {
     let by = i64::try_from(one.abs_diff(other)).unwrap_or(i64::MAX);
     if one >= other { by } else { -by }

@@ -14,9 +14,9 @@ use crate::types::{MAX_NODE_ID, NodeId};
 /// A membership change that an operator can request.
 #[derive(Clone, PartialEq, Eq, Hash, Debug)]
 pub enum Change {
-    /// Adds a node, which receives the log.
+    /// Adds a node as a learner.
     Add {
-        /// The id of the new node, higher than all earlier ones. `None`: the leader gives the next id.
+        /// The id of the new node, which must be higher than all earlier ones. With `None`, the leader assigns the next id.
         node: Option<NodeId>,
         /// The address at which peers reach the new node.
         address: String,
@@ -30,22 +30,22 @@ pub enum Change {
         /// The learner to promote.
         node: NodeId,
     },
-    /// Removes a node for ever.
+    /// Removes a node permanently. Its id cannot be used again.
     Remove {
         /// The node to remove.
         node: NodeId,
     },
 }
 
-/// Why the leader refused a request of an operator: a change of the members, or a transfer of the leadership. Nothing was changed.
+/// Why a membership change or leadership transfer was refused. The membership and the leader are unchanged.
 #[derive(Clone, PartialEq, Eq, Hash, Debug)]
 pub enum AdminRefusal {
-    /// Another node leads, or no leader is known.
+    /// This node is not the leader.
     NotLeader {
         /// The leader, if known.
         leader: Option<NodeId>,
     },
-    /// The leader has not committed an entry of its own term yet, or is handing over the leadership. A retry after a moment can succeed.
+    /// The leader has not committed an entry in its term yet, or is transferring leadership. Retry shortly.
     LeaderNotReady,
     /// An earlier change is not complete.
     ChangeInProgress,
@@ -58,7 +58,7 @@ pub enum AdminRefusal {
         /// The lowest node id that a new node can get.
         next: NodeId,
     },
-    /// The node is already a member, with another address.
+    /// The node is already a member, with a different address.
     AlreadyMember(NodeId),
     /// Another member has this address.
     AddressUsed {
@@ -73,30 +73,30 @@ pub enum AdminRefusal {
     LastVoter,
     /// There would be more than [`MAX_MEMBERS`] members.
     TooManyMembers,
-    /// The voters after the change would have no quorum, because too many of them do not answer.
+    /// The new voters would have no quorum, because too many of them are unreachable.
     NoQuorum {
-        /// The voters that do not answer.
+        /// The unreachable voters.
         silent: Vec<NodeId>,
     },
-    /// The new node does not understand the feature level of the cluster.
+    /// The new node does not support the cluster's feature level.
     LevelTooLow {
         /// The feature level of the cluster.
         level: Level,
-        /// The highest feature level that the new node understands.
+        /// The highest feature level that the new node supports.
         max_level: Level,
     },
     /// The requested leader is not a voter.
     NotVoter(NodeId),
-    /// Another leadership transfer is under way.
+    /// Another leadership transfer is in progress.
     TransferInProgress {
-        /// The target of the leadership transfer that is under way.
+        /// The target of the leadership transfer that is in progress.
         to: NodeId,
     },
-    /// No other voter can take over the leadership. Each one has been silent for an election timeout, or cannot accept entries.
+    /// No other voter can take over leadership. Each one has been silent for an election timeout, or cannot accept entries.
     NoSuccessor,
-    /// The successor has not caught up and won an election within an election timeout. The old leader continues.
+    /// The successor did not take over within an election timeout. The old leader remains.
     TransferTimedOut {
-        /// The node that failed to take over the leadership.
+        /// The node that failed to take over leadership.
         to: NodeId,
     },
 }
@@ -104,45 +104,43 @@ pub enum AdminRefusal {
 impl std::error::Error for AdminRefusal {}
 
 impl std::fmt::Display for AdminRefusal {
-    /// Writes the reason for the refusal as one sentence, with advice where possible.
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         match self {
-            AdminRefusal::NotLeader { .. } => f.write_str("this node does not lead"),
+            AdminRefusal::NotLeader { .. } => f.write_str("this node is not the leader"),
             AdminRefusal::LeaderNotReady => {
-                f.write_str("the leader is new or is transferring the leadership: try again")
+                f.write_str("the leader is newly elected or is transferring leadership; try again")
             }
             AdminRefusal::ChangeInProgress => {
-                f.write_str("an earlier membership change is not complete yet: try again later")
+                f.write_str("another membership change is in progress; try again later")
             }
             AdminRefusal::InvalidId => write!(
                 f,
-                "node ids are numbers from 1 to {MAX_NODE_ID}, and a new one is at most {MAX_ID_STEP} above the last: leave the id out, and the \
-                 node gets the next one"
+                "a node id must be between 1 and {MAX_NODE_ID}, and at most {MAX_ID_STEP} above the highest one; omit the id to get the next free one"
             ),
             AdminRefusal::IdUsed { node, next } => write!(
                 f,
-                "the id {} is not above all earlier ids, and ids are never reused: the next free id is {}",
+                "id {} is not above all earlier ids, and ids are never reused; the next free id is {}",
                 node.get(),
                 next.get()
             ),
             AdminRefusal::AlreadyMember(node) => {
-                write!(f, "node {} is a member already, with another address", node.get())
+                write!(f, "node {} is already a member, with a different address", node.get())
             }
             AdminRefusal::AddressUsed { by } => {
-                write!(f, "node {} has this address: use another address", by.get())
+                write!(f, "node {} already uses this address", by.get())
             }
             AdminRefusal::InvalidAddress => {
-                write!(f, "an address is host:port of 1 to {MAX_ADDRESS_BYTES} bytes")
+                write!(f, "an address must be host:port and at most {MAX_ADDRESS_BYTES} bytes long")
             }
             AdminRefusal::NotMember(node) => {
                 write!(f, "node {} is not a member (a node to be replaced must be a voter)", node.get())
             }
             AdminRefusal::LastVoter => {
-                f.write_str("the last voter cannot be removed: add another voter first")
+                f.write_str("the last voter cannot be removed; add another voter first")
             }
-            AdminRefusal::TooManyMembers => write!(f, "a cluster has {MAX_MEMBERS} members at most"),
+            AdminRefusal::TooManyMembers => write!(f, "a cluster can have at most {MAX_MEMBERS} members"),
             AdminRefusal::NoQuorum { silent } => {
-                f.write_str("this change would leave no quorum, because these nodes do not answer:")?;
+                f.write_str("this change would leave no quorum, because these nodes are unreachable:")?;
                 silent.iter().try_for_each(|node| write!(f, " {}", node.get()))?;
                 f.write_str("; bring them back or remove them first")
             }
@@ -151,17 +149,15 @@ impl std::fmt::Display for AdminRefusal {
                 "the cluster is at feature level {level}, but the joining node supports at most {max_level}"
             ),
             AdminRefusal::NotVoter(node) => {
-                write!(f, "node {} is not a voter, and only a voter can lead", node.get())
+                write!(f, "node {} is not a voter, so it cannot become leader", node.get())
             }
             AdminRefusal::TransferInProgress { to } => {
-                write!(f, "the leadership is being handed to node {} already", to.get())
+                write!(f, "leadership is already being transferred to node {}", to.get())
             }
-            AdminRefusal::NoSuccessor => {
-                f.write_str("no other voter answers, so none can take over the leadership")
-            }
+            AdminRefusal::NoSuccessor => f.write_str("no other voter is available to take over leadership"),
             AdminRefusal::TransferTimedOut { to } => write!(
                 f,
-                "node {} did not take over within an election timeout: the old leader continues",
+                "node {} did not take over within an election timeout; the leader is unchanged",
                 to.get()
             ),
         }
@@ -169,7 +165,7 @@ impl std::fmt::Display for AdminRefusal {
 }
 
 impl Membership {
-    /// Whether a change of voters is under way.
+    /// Whether a change of voters is in progress.
     pub fn is_joint(&self) -> bool {
         !self.voters_outgoing.is_empty()
     }
@@ -274,12 +270,12 @@ impl Membership {
     /// The joint membership in which a learner becomes a voter, and the voter that it replaces is removed.
     ///
     /// # Panics
-    /// If the node is not a learner that waits for promotion, or a change is under way.
+    /// If the node is not a learner that waits for promotion, or a change is in progress.
     #[must_use]
     pub fn promoted(&self, node: NodeId) -> Membership {
         assert!(!self.is_joint(), "one change at a time");
         let mut next = self.clone();
-        let replaced = next.promotions.remove(&node).expect("only a node that waits for it is promoted");
+        let replaced = next.promotions.remove(&node).expect("the promotion was requested");
         assert!(next.learners.remove(&node), "only a learner is promoted");
         next.voters_outgoing.clone_from(&self.voters);
         next.voters.insert(node);
@@ -322,8 +318,7 @@ impl Membership {
         self
     }
 
-    /// Whether this membership is a valid successor of `before`: voters change only through a joint membership (thesis 4.3), and the highest used
-    /// node id never falls.
+    /// Whether this membership is a valid successor of `before`: voters change only through a joint membership (thesis 4.3), and the highest used node id never decreases.
     pub(crate) fn follows(&self, before: &Membership) -> bool {
         let enters = self.is_joint() && self.voters_outgoing == before.voters && !before.is_joint();
         let leaves_or_keeps = !self.is_joint() && self.voters == before.voters;

@@ -1,13 +1,13 @@
-//! The leader's side of membership changes (thesis chapter 4). A change is a log entry. It takes effect as soon as it is in a node's log, even before
-//! it is committed (thesis 4.1).
+//! The leader's side of a membership change (thesis chapter 4).
 //!
-//! Only one change runs at a time. A leader starts a change only after it has committed an entry of its own term. Otherwise two leaders of different
-//! terms could each change one voter and split the cluster (a bug in Raft, found in 2015).
+//! A membership is a log entry, and takes effect on each node as soon as it is appended there, committed or not (thesis 4.1). Changing voters takes two entries (thesis 4.3):
 //!
-//! A new leader completes an unfinished change. Once a joint membership is committed, the leader appends the final membership. It also promotes
-//! learners that have caught up.
+//! 1. The leader appends the joint membership, in which both the old and the new voters must agree.
+//! 2. Once that is committed, it appends the new membership. A newly elected leader finishes this step for its predecessor.
 //!
-//! If a change removes the leader itself, the leader waits until the final membership is committed. Then it tries to transfer the leadership, and steps down.
+//! Only one change runs at a time, and a leader starts one only after committing an entry in its own term. Otherwise it could overlook an earlier leader's uncommitted change (Ongaro, "bug in single-server membership changes", raft-dev, 2015).
+//!
+//! New nodes join as learners and are promoted once they have caught up (thesis 4.2.1). A leader that removes itself serves until the new membership is committed, then transfers leadership and steps down (thesis 4.2.2).
 
 use std::sync::Arc;
 
@@ -22,13 +22,12 @@ use crate::types::entry::{Membership, Payload};
 use crate::types::level::Level;
 use crate::types::{Index, NodeId};
 
-/// How a learner catches up (thesis 4.2.1): in rounds, each up to the last entry that the leader held when the round began. A learner is
-/// promoted after a round that took less than an election timeout: then it lacks few entries when it becomes a voter.
+/// One round of a learner's catch-up (thesis 4.2.1). A learner is promoted after a round shorter than an election timeout, because it is then close enough not to stall commits.
 #[derive(Copy, Clone, PartialEq, Eq, Hash, Debug)]
 pub(crate) struct CatchUpRound {
-    /// The index that the learner must reach: the leader's last index when this round of catching up began (thesis 4.2.1).
+    /// The leader's last index when the round began.
     pub(crate) goal: Index,
-    /// For how many ticks the catch-up round has lasted.
+    /// How many ticks the catch-up round has lasted.
     pub(crate) elapsed_ticks: u64,
 }
 
@@ -52,7 +51,7 @@ impl Raft {
         newest.is_some_and(|(_, newest)| !newest.is_unused(node)) && self.is_membership_committed()
     }
 
-    /// Reports the members if they have changed since the end of the last turn.
+    /// Emits an event if the membership has changed during this turn.
     pub(crate) fn emit_membership_change(&mut self) {
         let Some((index, members)) = self.newest_membership() else { return };
         if index != self.reported_membership {
@@ -62,7 +61,7 @@ impl Raft {
         }
     }
 
-    /// An operator requests a membership change.
+    /// Handles an operator's request to change the membership.
     pub(crate) fn on_change(&mut self, ticket: u64, change: &Change) {
         let next = match self.validate_change(change) {
             Ok(Some(next)) => next,
@@ -99,7 +98,7 @@ impl Raft {
         Ok(Some(next))
     }
 
-    /// Refuses a change after which no quorum would answer: it could be neither completed nor undone.
+    /// Refuses a change that would leave no reachable quorum, since it could be neither completed nor undone.
     fn check_live_quorum(&self, leader: &Leader, next: &Membership) -> Result<(), AdminRefusal> {
         let is_alive = |peer: &Progress| {
             peer.silent_ticks < self.config.election_timeout_ticks && peer.rollback.is_none()
@@ -115,7 +114,7 @@ impl Raft {
 
     fn append_membership(&mut self, next: Membership) {
         let next = next.with_addresses(&self.config.addresses);
-        assert!(next.is_valid(), "a change leads from one sound membership to another");
+        assert!(next.is_valid(), "a change results in a valid membership");
         self.append_as_leader(Payload::Membership(Arc::new(next)), self.wall_ms);
         self.sync_peers();
     }
@@ -138,7 +137,7 @@ impl Raft {
         self.update_quorum_time();
     }
 
-    /// The leader calls this at the end of each turn. It takes the next step of a membership change, if a step is due.
+    /// Takes the next step of a membership change, if one is due. Runs at the end of each turn.
     pub(crate) fn advance_membership_change(&mut self) {
         let RoleState::Leader(leader) = &self.role else { return };
         if !self.is_membership_committed() || self.commit < leader.term_start_index {
@@ -156,12 +155,11 @@ impl Raft {
             self.out.admin_outcomes.push((ticket, AdminOutcome::Done { node }));
         }
         if !membership.is_voter(self.config.node) {
-            // The committed membership no longer has this leader as a voter (thesis 4.2.2). The leader tries to transfer the leadership, and steps
-            // down even if the transfer fails.
+            // The committed membership no longer has this leader as a voter (thesis 4.2.2). The leader tries to transfer leadership, and steps down even if the transfer fails.
             match self.choose_successor(None) {
                 Ok(to) => self.prepare_transfer(Transfer::new(None, to, false)),
                 Err(AdminRefusal::TransferInProgress { .. }) => {}
-                Err(_) => self.become_follower(None, "it was removed"),
+                Err(_) => self.become_follower(None, "this node was removed"),
             }
         } else if let Some(learner) = self.next_promotion(self.role.expect_leader(), &membership) {
             self.append_membership(membership.promoted(learner));
@@ -189,8 +187,7 @@ impl Raft {
             .map(|(learner, _)| *learner)
     }
 
-    /// The feature level to which the cluster can be raised from `level`, because all members support it. `None` if there is no higher
-    /// level, this node does not lead, or a member has been silent for an election timeout: that member may return with another binary.
+    /// The feature level to which the cluster can be raised from `level`, because all members support it. `None` if there is no higher level, this node is not the leader, or a member has been silent for an election timeout: that member may return with another binary.
     pub fn next_feature_level(&self, level: Level) -> Option<Level> {
         let RoleState::Leader(leader) = &self.role else { return None };
         if level.includes(self.config.features) {
@@ -223,7 +220,7 @@ impl Raft {
                 *ticks = ticks.saturating_add(elapsed);
             }
         }
-        // The leader sends to a removed node only for a limited time. Otherwise a removed node that never answers would stay a peer for ever.
+        // A removed node may never respond, so stop trying eventually.
         let limit_ticks = timeout.saturating_mul(REMOVED_PEER_TIMEOUTS);
         leader.peers.retain(|_, peer| peer.ticks_since_removal.is_none_or(|ticks| ticks < limit_ticks));
     }

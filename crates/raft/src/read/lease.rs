@@ -1,16 +1,13 @@
-//! Leases for reads (thesis 6.4.1). While a leader knows that no other node can have been elected, it answers reads without a heartbeat round.
+//! Lease reads (thesis 6.4.1, ADR 20). While a leader knows that no other node can have been elected, it serves reads without a heartbeat round.
 //!
-//! In its response to a heartbeat, a follower promises not to vote or campaign for a fixed time, measured by its own clock. The leader measures that
-//! time from the moment at which it *sent* the heartbeat. The follower received the heartbeat later, so the promise really ends later. While the
-//! promises of a quorum last, no candidate can win, so the leader knows the newest commit index.
+//! In its response to a heartbeat, a follower promises not to vote or campaign for a fixed time, measured by its own clock. The leader measures that time from the moment at which it *sent* the heartbeat. The follower received the heartbeat later, so the promise really ends later. While the promises of a quorum last, no candidate can win, so the leader knows the newest commit index.
 //!
-//! Leases are safe only with three more rules:
+//! Unlike the rest of Raft, this relies on bounded clock drift. It also needs three more rules:
 //! - Clocks run at different speeds. The leader assumes that the follower's clock runs as fast as allowed, and shortens the lease accordingly.
 //! - A node forgets its promises when it restarts. So after a start, it does not vote for the full length of a promise.
 //! - A leader that asks a peer to take over releases the voters from their promises. After that, only promises for later heartbeat rounds count.
 //!
-//! The leader checks its lease against the time in [`crate::ready::Input::Clock`]. This time is taken after a read request arrives and before the
-//! answer leaves. So the read is linearizable even if the process is suspended after the check.
+//! The leader checks its lease against the time in [`crate::ready::Input::Clock`]. This time is taken after a read request arrives and before the response leaves. So the read is linearizable even if the process is suspended after the check.
 
 use std::collections::VecDeque;
 
@@ -20,10 +17,10 @@ use crate::role::{Leader, RoleState};
 use crate::types::message::CampaignReason;
 use crate::types::{NodeId, Term};
 
-/// The lease promises that forbid this node to vote for a time (`read/lease.rs`).
+/// The follower's side: promises that forbid it to vote.
 #[derive(Copy, Clone, PartialEq, Eq, Hash, Debug, Default)]
 pub(crate) struct LeasePromises {
-    /// The monotonic clock at the start of the turn. Invariant: never falls.
+    /// The monotonic clock at the start of the turn. Invariant: never decreases.
     pub(crate) clock_us: Option<u64>,
     /// Until this time the node gives no votes, because it has just started.
     pub(crate) no_vote_until_us: u64,
@@ -42,7 +39,7 @@ pub(crate) struct Promise {
     pub(crate) until_us: u64,
 }
 
-/// The send times of a leader's heartbeat rounds, from which the lease is measured (`read/lease.rs`). The peers' promises are in `Progress`.
+/// The leader's side: the send times of heartbeat rounds, from which the lease is measured. Each peer's promise is in its `Progress`.
 #[derive(Clone, PartialEq, Eq, Hash, Debug, Default)]
 pub(crate) struct Lease {
     /// Pairs of a heartbeat round and its send time, by the leader's clock in microseconds. A round that is not recorded uses the send time of the
@@ -60,7 +57,10 @@ impl Lease {
         if self.rounds.back().is_none_or(|(_, sent_us)| sent_us.saturating_add(apart_us) < now_us) {
             self.rounds.push_back((round, now_us));
         }
-        assert!(self.rounds.len() as u64 <= MAX_RECORDED_ROUNDS + 1, "the number of noted rounds is bounded");
+        assert!(
+            self.rounds.len() as u64 <= MAX_RECORDED_ROUNDS + 1,
+            "the number of recorded rounds is bounded"
+        );
     }
 
     /// A lower bound for the send time of heartbeat `round`, in microseconds, if one is known.
@@ -84,7 +84,7 @@ impl Leader {
 impl Raft {
     /// Records the monotonic clock at the beginning of a turn.
     pub(crate) fn on_clock(&mut self, monotonic_us: u64) {
-        assert!(self.lease_promises.clock_us <= Some(monotonic_us), "the monotonic clock never falls");
+        assert!(self.lease_promises.clock_us <= Some(monotonic_us), "the monotonic clock never decreases");
         if self.lease_promises.clock_us.is_none() {
             // The node has just started and has forgotten its lease promises. An old promise may still be valid, so the node waits for the duration
             // of one promise before it votes.
@@ -102,7 +102,7 @@ impl Raft {
     pub(crate) fn grant_lease_promise(&mut self, round: u64) -> u64 {
         let (Some(now_us), promise_us) = (self.lease_promises.clock_us, self.promise_us()) else { return 0 };
         let before = self.lease_promises.leader;
-        assert!(before.term <= self.hard_state.term, "no promise is to a leader of a later term");
+        assert!(before.term <= self.hard_state.term, "no lease promise is for a future term");
         let (term, round) = (self.hard_state.term, round).max((before.term, before.round));
         self.lease_promises.leader = Promise { term, round, until_us: now_us.saturating_add(promise_us) };
         promise_us
@@ -116,7 +116,7 @@ impl Raft {
         self.lease_promises.clock_us.is_none_or(|now_us| now_us < self.lease_promises.no_vote_until_us)
     }
 
-    /// Whether a lease promise forbids this node to vote or campaign in `term`. `reason` is the reason for the election.
+    /// Whether a lease promise forbids this node to vote or campaign in `term`.
     pub(crate) fn withholds_vote(&self, term: Term, reason: CampaignReason) -> bool {
         if self.config.lease.is_none() {
             return false;

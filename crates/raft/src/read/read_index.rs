@@ -1,8 +1,11 @@
-//! Linearizable reads without a log entry (thesis 6.4).
+//! ReadIndex: linearizable reads without a log entry (thesis 6.4).
 //!
-//! A read takes the present commit index and waits until a quorum has answered a heartbeat round that began after the read arrived. Only
-//! then is it certain that no newer leader had committed anything before the read began. All reads of a turn share a round. A leader that
-//! has not committed an entry of its own term does not know the newest commit index yet, so its reads wait.
+//! 1. The leader waits until it has committed an entry in its term. Before that, its commit index may be stale.
+//! 2. It records its commit index as the *read index*.
+//! 3. It sends a round of heartbeats and waits for a quorum to acknowledge it. This proves that no newer leader had committed anything when the read arrived.
+//! 4. The caller serves the read once the state machine has applied the read index.
+//!
+//! All reads of a turn share one round.
 
 use std::collections::VecDeque;
 
@@ -17,7 +20,7 @@ use crate::types::Index;
 pub(crate) struct ReadQueue {
     /// Reads that wait for a round to begin, oldest first.
     pub(crate) queued: Vec<u64>,
-    /// Reads that wait for the answers to a round. Invariant: rounds rise strictly, indices never fall.
+    /// Reads that wait for the responses to a round. Invariant: rounds strictly increase, indices never decrease.
     pub(crate) rounds: VecDeque<ReadRound>,
     /// The number of waiting reads.
     pub(crate) len: usize,
@@ -50,8 +53,11 @@ impl ReadQueue {
 
     /// Assigns all queued reads to the new heartbeat round `round`, with the commit index `index` as their read index.
     pub(crate) fn begin_round(&mut self, round: u64, index: Index) {
-        assert!(self.rounds.back().is_none_or(|newest| newest.round < round), "rounds only rise");
-        assert!(self.rounds.back().is_none_or(|newest| newest.index <= index), "commit indices never fall");
+        assert!(self.rounds.back().is_none_or(|newest| newest.round < round), "rounds only increase");
+        assert!(
+            self.rounds.back().is_none_or(|newest| newest.index <= index),
+            "commit indices never decrease"
+        );
         self.rounds.push_back(ReadRound { round, index, tickets: std::mem::take(&mut self.queued) });
     }
 
@@ -71,13 +77,13 @@ impl ReadQueue {
     pub(crate) fn drain(&mut self) -> Vec<u64> {
         let mut tickets: Vec<u64> = self.confirm(u64::MAX).into_iter().map(|(ticket, _)| ticket).collect();
         tickets.append(&mut self.take_queued());
-        assert!(self.len == 0, "every read is answered once");
+        assert!(self.len == 0, "every read is released exactly once");
         tickets
     }
 }
 
 impl Raft {
-    /// Queues a linearizable read. At the end of the turn the leader answers it by its lease, or starts a heartbeat round to confirm it.
+    /// Queues a read until the end of the turn, so that reads can share a heartbeat round.
     pub(crate) fn on_read_index(&mut self, ticket: u64) {
         let leader_known = self.leader();
         let RoleState::Leader(leader) = &mut self.role else {
@@ -91,15 +97,17 @@ impl Raft {
         }
     }
 
-    /// Answers the reads of this turn if there is a lease, and otherwise begins a heartbeat round for them. In both cases the reads wait until the
-    /// no-op of this term is committed: only then does the leader know the newest commit index (thesis 6.4).
+    /// Confirms the queued reads by lease if there is one, and otherwise starts a heartbeat round for them.
     pub(crate) fn begin_read_round(&mut self) {
         let RoleState::Leader(leader) = &mut self.role else { return };
         let knows_commit = self.commit >= leader.term_start_index;
         if leader.reads.queued.is_empty() || !knows_commit {
             return;
         }
-        assert!(self.log.term_at(self.commit) == Some(self.hard_state.term), "reads open with an own entry");
+        assert!(
+            self.log.term_at(self.commit) == Some(self.hard_state.term),
+            "a leader serves reads only after committing in its term"
+        );
         let has_lease = self.lease_until_us().is_some();
         let leader = self.role.expect_leader_mut();
         if has_lease {
@@ -113,7 +121,7 @@ impl Raft {
         self.serve_reads();
     }
 
-    /// Answers the reads whose round a quorum has confirmed. The leader counts as one of the quorum.
+    /// Releases the reads whose round a quorum has acknowledged.
     pub(crate) fn serve_reads(&mut self) {
         let membership = self.membership();
         let confirmed = |peer: &Progress| if peer.rollback.is_none() { peer.confirmed_round } else { 0 };
@@ -122,7 +130,7 @@ impl Raft {
         self.set_read_timestamp();
     }
 
-    /// Sets the timestamp for the reads answered in this turn: the timestamp that a new entry would get now.
+    /// Reads see the timestamp that a new entry would get.
     fn set_read_timestamp(&mut self) {
         self.out.read_ms = self.entry_timestamp(self.role.expect_leader(), self.wall_ms);
     }

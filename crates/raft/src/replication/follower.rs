@@ -1,5 +1,4 @@
-//! The follower's side of replication (thesis 3.5): the consistency check, truncation of conflicting entries, and how far a follower may
-//! commit. Every rule here holds for late, repeated and reordered messages.
+//! The follower's side of log replication (thesis 3.5). Every handler here tolerates delayed, duplicated and reordered messages.
 
 use crate::event::RaftEvent;
 use crate::raft::Raft;
@@ -16,19 +15,18 @@ impl Raft {
     pub(crate) fn on_leader_contact(&mut self, leader: NodeId) {
         assert!(self.leader().is_none_or(|known| known == leader), "a term has one leader");
         if self.leader().is_none() {
-            self.become_follower(Some(leader), "the leader of the term was heard");
+            self.become_follower(Some(leader), "another node won the election");
         }
         self.election_elapsed_ticks = 0;
         self.suspicion = None;
         self.health.skipped_elections = 0;
     }
 
-    /// Handles an append request with entries, or a probe without entries. If the log holds the entry at `prev`, the logs agree up to it
-    /// (Log Matching), and the new entries are appended. Only an entry that contradicts the request is truncated, with all entries after
-    /// it. A late request contains only known entries and changes nothing.
+    /// The receiver of AppendEntries (thesis figure 3.1).
     ///
-    /// If this node cannot take the entries because its memory window or its disk is full, it does not answer. Any answer would make the leader send
-    /// the same entries again at once, without end. Instead the leader asks again with its next heartbeat.
+    /// If this log contains `prev`, the two logs are identical up to there (Log Matching), and the new entries are appended. Only a conflicting entry causes truncation, so a delayed request cannot shorten the log. If the log does not contain `prev`, the request is rejected with a hint for the next probe.
+    ///
+    /// A node whose window or disk is full does not respond, because any response would make the leader resend in a tight loop. The leader retries after its next heartbeat.
     pub(crate) fn on_append_request(
         &mut self,
         from: NodeId,
@@ -50,11 +48,10 @@ impl Raft {
         }
         let offers_entries = !entries.is_empty();
         let covered = self.append_new(from, prev, entries);
-        // After the last entry of this request the log may still hold entries of a deposed leader. They must not be committed.
+        // Entries after `covered` have not been checked against the leader's log, and may come from a deposed leader.
         self.commit_to(commit.min(covered));
         if covered > prev.index || !offers_entries {
-            // Damaged entries count as matching the leader's log, because their terms and indices are known. But their content is missing on this
-            // node. So acknowledge only the entries before the first damaged entry.
+            // A damaged entry passes the consistency check, because its id is known, but it must not count as a replica.
             self.send_after_sync(
                 from,
                 Message::AppendResponse { matched: covered.min(self.log.last_available()) },
@@ -62,7 +59,7 @@ impl Raft {
         }
     }
 
-    /// Appends the entries that the log lacks. Returns the last index up to which the log equals the leader's.
+    /// Appends the missing entries, truncating at the first conflict. Returns the last index known to match the leader's log.
     fn append_new(&mut self, from: NodeId, prev: EntryId, entries: Vec<Entry>) -> Index {
         let mut covered = prev.index;
         for entry in entries {
@@ -99,11 +96,9 @@ impl Raft {
         self.log.is_full() || self.is_paused()
     }
 
-    /// Handles a heartbeat of the leader. `commit` is at most the last index that this node acknowledged in this term. So this node can safely commit
-    /// up to `commit`, unless it has lost that acknowledged entry.
+    /// Handles a heartbeat. The leader has capped `commit` at what this node acknowledged, so no consistency check is needed, unless the node has lost those entries.
     ///
-    /// The response does not wait for a write, unless this node is behind. The lease promise in the response need not be persisted: after a crash the
-    /// node refuses to vote for the length of a promise.
+    /// The response normally does not wait for a write. Even its lease promise need not be persisted, because a restarted node waits out a full promise before it votes.
     pub(crate) fn on_heartbeat(
         &mut self,
         from: NodeId,
@@ -117,7 +112,7 @@ impl Raft {
         if holds && commit <= self.log.last.index {
             self.commit_to(commit);
         } else if holds && last_acked != EntryId::ZERO {
-            self.drop_invalid(from, "the heartbeat commits what this node never acknowledged");
+            self.drop_invalid(from, "the heartbeat commits entries that this node never acknowledged");
         }
         let promise_us = if requests_lease { self.grant_lease_promise(round) } else { 0 };
         self.send_heartbeat_response(from, round, promise_us);

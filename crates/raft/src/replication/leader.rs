@@ -1,4 +1,4 @@
-//! The leader's work (thesis 3.5, 3.6.2, 6.4): proposals, replication, the commit rule, and reads.
+//! The leader's side of log replication: proposals, appends and heartbeats (thesis 3.5), and the commit rule (thesis 3.6.2).
 
 use bytes::Bytes;
 
@@ -36,15 +36,14 @@ impl Raft {
         self.out.refused.push((ticket, refusal));
     }
 
-    /// Appends an entry of this leader, created when its wall clock showed `own_ms`. The timestamp is never lower than that of the entry
-    /// before: it is the only clock for `apply`, and must not run backwards when the leader changes.
+    /// Appends a new entry in this leader's term. `own_ms` is the wall clock, which `log/time.rs` turns into a timestamp.
     pub(crate) fn append_as_leader(&mut self, payload: Payload, own_ms: u64) -> EntryId {
         let leader = self.role.expect_leader();
         let id = EntryId { term: self.hard_state.term, index: self.log.last.index.next() };
         let timestamp_ms = self.entry_timestamp(leader, own_ms);
-        assert!(timestamp_ms >= self.log.last_timestamp_ms, "time never falls along the log");
+        assert!(timestamp_ms >= self.log.last_timestamp_ms, "timestamps never decrease along the log");
         let uptime_ms = leader.uptime_ms(self.lease_promises.clock_us);
-        assert!(uptime_ms >= self.log.last_uptime_ms, "the uptime never falls along the log");
+        assert!(uptime_ms >= self.log.last_uptime_ms, "the uptime never decreases along the log");
         let entry = Entry { id, timestamp_ms, uptime_ms, payload };
         self.log.append(entry);
         id
@@ -62,7 +61,7 @@ impl Raft {
         leader.peers.values().map(|peer| peer.inflight().1).max().unwrap_or(0)
     }
 
-    /// The highest value that a quorum has reached: this leader has the value `own`, and `of` gives the value of each peer.
+    /// The highest value that a quorum has reached, where `own` is this leader's value and `of` gives each peer's.
     pub(crate) fn quorum_reached<T: Copy + Default + Ord>(
         &self,
         leader: &Leader,
@@ -93,11 +92,9 @@ impl Raft {
             // Forget the clock reading of a silent peer. Otherwise wrong readings could accumulate over time until they form a quorum.
             peer.clock.take_if(|_| peer.silent_ticks / 2 >= timeout);
         }
-        // If the leader's own disk hangs, the followers still commit entries, but the leader applies none, so clients get no answers. Its heartbeats
-        // would still prevent a new election. So the leader steps down if the other nodes form a quorum without it.
+        // If the leader's disk hangs, followers still commit but the leader applies nothing, while its heartbeats suppress elections.
         //
-        // Watching disk writes is not enough. If a disk read of unapplied entries hangs, these entries pile up in memory until the leader refuses all
-        // proposals. Then it starts no new writes. So pending disk reads are watched too.
+        // Reads are watched as well as writes. If reading back unapplied entries hangs, the window fills up and the leader refuses proposals, so there may be no write to notice.
         let reads = self.reading_back || leader.peers.values().any(|peer| peer.fetching.is_some());
         let is_disk_busy = !leader.peers.is_empty() && (self.log.pending_writes() > 0 || reads);
         leader.disk_silent_ticks =
@@ -109,7 +106,7 @@ impl Raft {
         // Check-quorum (thesis 6.2): a leader that does not reach a quorum cannot serve clients, and the nodes that still hear it must be
         // free to elect another leader.
         if self.quorum_silent_ticks(leader, 0) >= timeout {
-            return self.become_follower(None, "no quorum answered within the election timeout");
+            return self.become_follower(None, "no quorum responded within the election timeout");
         }
         self.check_leader_health(elapsed, disk_hangs && self.quorum_silent_ticks(leader, u64::MAX) < timeout);
         // Check the role again, because `check_leader_health` may have made this leader step down.
@@ -131,7 +128,7 @@ impl Raft {
         let (now_us, promise_us) = (self.lease_promises.clock_us, self.promise_us());
         let leader = self.role.expect_leader_mut();
         leader.heartbeat_elapsed_ticks = 0;
-        leader.round = leader.round.checked_add(1).expect("rounds are never 2^64");
+        leader.round = leader.round.checked_add(1).expect("rounds do not overflow");
         let sent_ms = leader.elapsed_ms(now_us);
         leader.clocks.timed_round.get_or_insert((leader.round, sent_ms));
         if let Some(now_us) = now_us.filter(|_| promise_us > 0) {
@@ -152,14 +149,14 @@ impl Raft {
         self.advance_transfer();
     }
 
-    /// Records that a peer has answered in this term, and returns its progress. `None` if this node does not lead or does not know the peer.
+    /// Records that a peer has responded in this term. Returns its progress, if this node is the leader and knows the peer.
     fn on_peer_contact(&mut self, from: NodeId) -> Option<&mut Progress> {
         let progress = self.role.peer_mut(from)?;
         progress.silent_ticks = 0;
         Some(progress)
     }
 
-    /// A peer has all entries up to `matched` on its disk.
+    /// Handles a peer's acknowledgement that its log is durable and matches up to `matched`.
     pub(crate) fn on_append_response(&mut self, from: NodeId, matched: Index) {
         let (last, commit) = (self.log.last.index, self.commit);
         let Some(progress) = self.on_peer_contact(from) else { return };
@@ -173,8 +170,7 @@ impl Raft {
         }
     }
 
-    /// A peer lacks the entry before the ones that were sent, so the leader retries at a lower index. The peer's hint and the terms in the
-    /// leader's log together skip a whole run of conflicting entries at a time (thesis 3.5).
+    /// Handles a failed consistency check by probing further back. The peer's hint lets the leader skip a whole term per round trip instead of one entry (thesis 3.5).
     pub(crate) fn on_append_rejected(&mut self, from: NodeId, prev: Index, hint: EntryId) {
         let found = self.log.find_conflict_by_term(hint);
         // If the peer's conflict hint lies before the start of the leader's log, the peer needs compacted entries. In that case, lower the peer's
@@ -186,16 +182,15 @@ impl Raft {
         }
     }
 
-    /// Handles a heartbeat response: records the peer's clock and lease promise, probes for lost appends, and answers confirmed reads.
+    /// Handles a heartbeat response: records the peer's clock and lease promise, probes for lost appends, and releases confirmed reads.
     pub(crate) fn on_heartbeat_response(&mut self, from: NodeId, round: u64, wall_ms: u64, promise_us: u64) {
         self.record_peer_clock(from, round, wall_ms);
         let RoleState::Leader(leader) = &self.role else { return };
         let newest_round = leader.round;
-        assert!(round <= newest_round, "a peer answers rounds that began");
+        assert!(round <= newest_round, "a peer acknowledges only rounds that were sent");
         let Some(progress) = self.on_peer_contact(from) else { return };
         if progress.on_round_acked(round) {
-            // The peer answered a heartbeat, but not an earlier append: the append was lost, or the peer's disk is slow. Find out with an empty
-            // append. The peer rejects it if entries are missing, and otherwise acknowledges it once they are durable.
+            // The peer acknowledged a heartbeat, but not an earlier append: the append was lost, or the peer's disk is slow. Find out with an empty append. The peer rejects it if entries are missing, and otherwise acknowledges it once they are durable.
             progress.sent_round = newest_round;
             let before = progress.next.prev();
             let prev = self.log.id_at(before).expect("entries that were sent to a peer are in the log");
@@ -206,8 +201,7 @@ impl Raft {
         self.advance_transfer();
     }
 
-    /// Handles a report that messages to `peer` were dropped unsent: replication restarts after the peer's match index. The first probe waits until
-    /// the peer answers a heartbeat. Otherwise, with an unreachable peer, each dropped probe would trigger another one.
+    /// Handles a report that messages to `peer` were dropped unsent: replication restarts after the peer's match index. The first probe waits until the peer responds to a heartbeat. Otherwise, with an unreachable peer, each dropped probe would trigger another one.
     pub(crate) fn on_dropped(&mut self, peer: NodeId) {
         if let Some(progress) = self.role.peer_mut(peer) {
             progress.next = progress.matched.next();
@@ -215,11 +209,9 @@ impl Raft {
         }
     }
 
-    /// Advances the commit index to the last entry that a quorum has persisted, if that entry is of the current term. The leader itself counts only
-    /// for the entries that it has persisted.
+    /// The commit rule (thesis 3.6.2): commits the last entry that a quorum has persisted, if it belongs to the current term. The leader's own copy counts only once it is durable.
     ///
-    /// An entry of an older term can still be replaced, even if a majority holds it (thesis figure 3.7). So such an entry is committed only together
-    /// with a later entry of the current term (thesis 3.6.2).
+    /// Counting replicas is not enough for an entry of an earlier term, which a later leader can still overwrite (thesis figure 3.7). Such entries are committed indirectly, by a later entry of the current term.
     pub(crate) fn advance_commit(&mut self) {
         let persisted = self.log.persisted();
         let quorum_index = self.quorum_reached(
@@ -228,7 +220,7 @@ impl Raft {
             persisted,
             Progress::matched_for_quorum,
         );
-        assert!(quorum_index <= self.log.last.index, "no quorum holds more than the leader");
+        assert!(quorum_index <= self.log.last.index, "no quorum is ahead of the leader");
         let is_own = self.log.term_at(quorum_index) == Some(self.hard_state.term);
         if quorum_index > self.commit && is_own {
             self.commit_to(quorum_index);
@@ -243,7 +235,7 @@ impl Raft {
         let (last, max_bytes, round) = (self.log.last.index, self.config.max_append_bytes, leader.round);
         let peers: Vec<NodeId> = leader.peers.keys().copied().collect();
         for to in peers {
-            // The loop ends: each message with entries counts toward the limit of unanswered messages, and a probe or a snapshot offer is sent only once.
+            // Terminates because each append uses up in-flight capacity, and a probe or snapshot offer is sent only once.
             while let Some(progress) =
                 self.role.peer_mut(to).filter(|progress| progress.can_send(&self.config))
             {
@@ -281,12 +273,12 @@ impl Raft {
     /// Sends `entries`, which must be the next ones for this peer.
     fn send_entries(&mut self, to: NodeId, entries: Vec<Entry>) {
         let leader = self.role.expect_leader_mut();
-        let progress = leader.peers.get_mut(&to).expect("entries are sent to peers");
+        let progress = leader.peers.get_mut(&to).expect("the recipient is a peer");
         let before = progress.next.prev();
-        let prev = self.log.id_at(before).expect("the entry before the next one for a peer is in the log");
+        let prev = self.log.id_at(before).expect("the entry before the next index is in the log");
         let bytes = entries.iter().map(Entry::window_bytes).sum();
         let last = entries.last().map_or(before, |entry| entry.id.index);
-        assert!(last <= self.log.last.index, "no more is sent than the leader holds");
+        assert!(last <= self.log.last.index, "only entries of the log are sent");
         progress.on_sent(last, bytes, leader.round);
         self.send(to, Message::AppendRequest { prev, entries, commit: self.commit });
     }
@@ -298,8 +290,7 @@ impl Raft {
         self.out.fetches.push(Fetch { peer, purpose, from, through, max_bytes });
     }
 
-    /// Sends `peer` the entries that were read from disk for it, if they are still the next ones for the peer and still match the log. During the
-    /// disk read, the peer may have advanced, or this node may have lost and regained the leadership.
+    /// Sends `peer` the entries that were read from disk for it, if they are still the next ones for the peer and still match the log. During the disk read, the peer may have advanced, or this node may have lost and regained leadership.
     pub(crate) fn on_fetched(&mut self, peer: NodeId, entries: Vec<Entry>) {
         let RoleState::Leader(leader) = &mut self.role else { return };
         leader.disk_silent_ticks = 0;
@@ -317,6 +308,5 @@ impl Raft {
     }
 }
 
-/// The leader steps down if its own disk has not answered for this many election timeouts. The limit is generous, because a new leader's disk may be
-/// just as slow.
+/// The leader steps down if its own disk has not responded for this many election timeouts. The limit is generous, because a new leader's disk may be just as slow.
 const MAX_DISK_SILENT_TIMEOUTS: u64 = 4;

@@ -1,7 +1,16 @@
-//! The leader's view of one peer (thesis 3.5): where the logs agree, what to send next, and how much is unanswered.
+//! What the leader knows about one follower (thesis 3.5), and flow control (thesis 10.2.2).
 //!
-//! Nothing here relies on the order of answers. From a stale, repeated or reordered answer the leader may learn less, but never something
-//! wrong.
+//! As in etcd-io/raft, a follower is in one of three states:
+//!
+//! ```text
+//!             acknowledged
+//!   Probe ───────────────────▶ Replicate ◀──────────────┐
+//!     │   ◀───────────────────     │                    │ acknowledged
+//!     │    rejected, dropped       ▼                    │
+//!     └─── next is compacted ─▶ Snapshot ───────────────┘
+//! ```
+//!
+//! Nothing here depends on the order of responses. A stale or duplicate response may teach the leader less, but never something wrong.
 
 use std::collections::VecDeque;
 
@@ -15,20 +24,18 @@ use crate::types::{EntryId, Index};
 /// The leader's view of one peer.
 #[derive(Clone, PartialEq, Eq, Hash, Debug, Default)]
 pub(crate) struct Progress {
-    /// All entries up to this index are on the peer's disk and match the leader's log. Invariant: within a term, this index decreases only when the
-    /// peer reports that it has lost data.
+    /// `matchIndex` in thesis figure 3.1: the peer's log is durable and identical to the leader's up to here. Within a term, it decreases only if the peer reports a rollback.
     pub(crate) matched: Index,
-    /// The next entry to send. Invariant: above `matched`.
+    /// `nextIndex` in thesis figure 3.1: the next entry to send. Invariant: above `matched`.
     pub(crate) next: Index,
-    /// How entries are sent to the peer: by probes, as a stream, or as a snapshot.
     pub(crate) state: ProgressState,
-    /// For how many ticks the peer has not answered.
+    /// Ticks since the peer's last response.
     pub(crate) silent_ticks: u64,
-    /// For how many ticks the peer has lacked entries and acknowledged none.
+    /// Ticks since the peer last acknowledged a new entry, counted while it is missing some.
     pub(crate) stalled_ticks: u64,
-    /// The peer's last report of its fitness to lead.
+    /// The peer's last health report.
     pub(crate) health: Option<PeerHealth>,
-    /// The highest heartbeat round that the peer answered.
+    /// The highest heartbeat round that the peer has acknowledged.
     pub(crate) confirmed_round: u64,
     /// The number of the heartbeat round at the last append or snapshot offer to the peer. Used to detect lost messages.
     pub(crate) sent_round: u64,
@@ -40,8 +47,7 @@ pub(crate) struct Progress {
     pub(crate) rollback: Option<Rollback>,
     /// The leader's heartbeat round when the peer reported `rollback`. Responses up to this round may come from the peer's previous incarnation.
     pub(crate) rollback_round: u64,
-    /// A keyed hash of the term, computed by the peer. The leader sends it back in heartbeats, as proof that the peer has answered in this term. 0
-    /// before the peer's first heartbeat response.
+    /// The peer's MAC of the term, echoed in heartbeats as proof that it has responded in this term. 0 before its first response.
     pub(crate) mac: u64,
     /// The last wall clock that the peer has reported.
     pub(crate) clock: Option<ClockReading>,
@@ -58,44 +64,39 @@ pub(crate) struct Progress {
 pub(crate) enum ProgressState {
     /// The leader does not know where the logs agree. It sends one message at a time (a probe).
     Probe {
-        /// Whether a probe is unanswered. If so, the next probe waits until the peer answers that probe or a later heartbeat.
+        /// Whether a probe is in flight. The next one waits for a response to it, or to a later heartbeat.
         probe_sent: bool,
         /// Whether the next probe carries no entries. Set after a message may have been lost, to avoid resending entries over a bad link.
         empty: bool,
     },
-    /// The leader knows where the peer's log matches its own. It sends entries without waiting for answers, up to a limit on the number and the bytes
-    /// of unanswered messages.
+    /// The logs are known to match, so the leader pipelines appends up to the in-flight limits.
     Replicate {
-        /// For each unanswered append request: the index of its last entry, and the size of its entries in bytes. Invariant: indices rise strictly.
+        /// For each unacknowledged append request: the index of its last entry, and the size of its entries in bytes. Invariant: indices strictly increase.
         inflight: VecDeque<(Index, usize)>,
-        /// The total bytes of the entries in unanswered messages.
+        /// The total bytes of the entries in unacknowledged messages.
         inflight_bytes: usize,
     },
     /// The peer needs a compacted entry, so the leader offers it the snapshot. Invariant: `next` is at or before the base of the log.
     Snapshot {
-        /// Whether a snapshot offer is unanswered. The leader repeats the offer when the peer answers a later heartbeat.
+        /// Whether an offer is in flight. It is repeated when the peer responds to a later heartbeat.
         offered: bool,
     },
 }
 
 impl Progress {
-    /// A peer of a new leader. Nothing is known about its log; most likely it is equal to the leader's.
+    /// Optimistically assumes that the peer's log equals the leader's. The first probe checks that.
     pub(crate) fn new(leader_last: Index) -> Progress {
         Progress { matched: Index(0), next: leader_last.next(), ..Progress::default() }
     }
 
-    /// The match index that counts for commits: `matched`, or 0 while the peer is behind.
+    /// The match index for the commit rule: 0 while the peer is rolled back.
     pub(crate) fn matched_for_quorum(&self) -> Index {
         if self.rollback.is_some() { Index(0) } else { self.matched }
     }
 
-    /// Handles a peer's report that it has lost log entries. If the report is new, the leader forgets which entries the peer has acknowledged.
-    /// Returns whether the report is new.
+    /// Handles the rollback status in a peer's response to heartbeat `round`, and returns whether it has changed. A new rollback resets the match index.
     ///
-    /// - `round`: the heartbeat round that the peer answered. A report from an old round is ignored.
-    /// - `id`: the peer gives each loss a new number. 0 means that the peer lacks nothing.
-    /// - `leader_round`: the leader's newest round.
-    /// - `last`: the last entry of the leader's log, which is of its own term.
+    /// `id` identifies the rollback, or is 0 if the peer is not rolled back. `leader_round` and `last` are the leader's latest round and entry.
     pub(crate) fn on_rollback_report(
         &mut self,
         round: u64,
@@ -111,7 +112,7 @@ impl Progress {
         self.rollback = (id > 0).then_some(Rollback { id, rejoin_at });
         self.rollback_round = if id > 0 { leader_round } else { 0 };
         if id > 0 {
-            // A delayed acknowledgement may raise `matched` again by mistake. Then the peer notices this in the next heartbeat, and reports a new loss.
+            // A delayed acknowledgement may wrongly raise `matched` again. The peer notices that in the next heartbeat and reports a new rollback.
             self.matched = Index(0);
             self.next = last.index.next();
             self.stalled_ticks = 0;
@@ -120,7 +121,7 @@ impl Progress {
         true
     }
 
-    /// How many messages with entries are unanswered, and the bytes of their entries.
+    /// How many messages with entries are unacknowledged, and the bytes of their entries.
     pub(crate) fn inflight(&self) -> (usize, usize) {
         match &self.state {
             ProgressState::Probe { .. } | ProgressState::Snapshot { .. } => (0, 0),
@@ -145,20 +146,17 @@ impl Progress {
             }
             ProgressState::Replicate { inflight, inflight_bytes } => {
                 while inflight.front().is_some_and(|(last, _)| *last <= self.matched) {
-                    let (_, bytes) = inflight.pop_front().expect("it was looked at just now");
+                    let (_, bytes) = inflight.pop_front().expect("checked by the loop condition");
                     *inflight_bytes -= bytes;
                 }
                 self.next = self.next.max(self.matched.next());
             }
         }
-        assert!(self.next > self.matched, "entries that a peer holds are never sent again");
+        assert!(self.next > self.matched, "the next index is above the match index");
         advanced
     }
 
-    /// Lowers the next index after the peer has rejected an append because it lacks the entry at `prev`. `agreed` is the last index at which the logs
-    /// may agree.
-    ///
-    /// Stale refusals are dropped: the probe has been answered since, or a later acknowledgement contradicts the refusal.
+    /// Lowers the next index after the peer failed the consistency check at `prev`. `agreed` is the last index at which the logs may match. Stale rejections are ignored.
     pub(crate) fn on_rejected(&mut self, prev: Index, agreed: Index) {
         let stale = match &self.state {
             ProgressState::Probe { .. } => prev.next() != self.next,
@@ -171,8 +169,8 @@ impl Progress {
         }
         self.next = agreed.min(prev.prev()).max(self.matched).next();
         self.state = ProgressState::default();
-        assert!(self.next > self.matched, "entries that a peer holds are never sent again");
-        assert!(self.next <= prev, "each refusal moves the question further back");
+        assert!(self.next > self.matched, "the next index is above the match index");
+        assert!(self.next <= prev, "each rejection lowers the next index");
     }
 
     /// Switches to offering a snapshot, because the next entry for the peer is compacted.
@@ -182,13 +180,11 @@ impl Progress {
         }
     }
 
-    /// Whether the peer needs a snapshot.
     pub(crate) fn needs_snapshot(&self) -> bool {
         matches!(self.state, ProgressState::Snapshot { .. })
     }
 
-    /// Records that the peer answered heartbeat `round`. Returns whether the leader should send a probe, because an append that was sent before that
-    /// heartbeat is still unanswered and may be lost.
+    /// Records a response to heartbeat `round`. Returns whether to probe, because an append sent before that heartbeat is still unacknowledged and may be lost.
     pub(crate) fn on_round_acked(&mut self, round: u64) -> bool {
         self.confirmed_round = self.confirmed_round.max(round);
         let overdue = round > self.sent_round;
@@ -225,22 +221,21 @@ impl Progress {
         self.sent_round = round;
         match &mut self.state {
             ProgressState::Probe { probe_sent, .. } => {
-                assert!(!*probe_sent, "one question at a time");
+                assert!(!*probe_sent, "one probe at a time");
                 *probe_sent = true;
             }
             ProgressState::Replicate { inflight, inflight_bytes } => {
-                assert!(last >= self.next, "a message in the stream carries entries");
+                assert!(last >= self.next, "a pipelined append carries entries");
                 inflight.push_back((last, bytes));
                 *inflight_bytes += bytes;
                 self.next = last.next();
             }
-            ProgressState::Snapshot { .. } => unreachable!("entries that are compacted are not sent"),
+            ProgressState::Snapshot { .. } => unreachable!("compacted entries are never sent"),
         }
     }
 }
 
 impl Default for ProgressState {
-    /// The initial state: the leader does not know where the peer's log matches its own, and has not yet sent a message to find out.
     fn default() -> ProgressState {
         ProgressState::Probe { probe_sent: false, empty: false }
     }

@@ -1,5 +1,6 @@
-//! Snapshots in the protocol (thesis 5). If a follower needs entries that the leader has compacted, the leader offers a snapshot. The
-//! follower installs it and continues its log after it. The state itself travels outside of the protocol.
+//! Snapshots and log compaction (thesis 5.1).
+//!
+//! When a follower needs entries that the leader has compacted, the leader offers its snapshot. Unlike InstallSnapshot in the thesis, the offer carries no data: the follower fetches the file outside of this protocol (ADR 14) and reports its arrival as an input.
 
 use crate::event::RaftEvent;
 use crate::raft::Raft;
@@ -30,11 +31,9 @@ impl Raft {
         }
     }
 
-    /// Installs or refuses a snapshot that has arrived from a peer and is on disk. The snapshot is refused if it is invalid or this node does not
-    /// need it. The commit index never falls (thesis 5.2).
+    /// Installs or refuses a snapshot that has arrived from a peer and is on disk. The snapshot is refused if it is invalid or this node does not need it.
     ///
-    /// This node first adopts the term in which the snapshot was taken, if that term is newer. Otherwise it could acknowledge the snapshot to an
-    /// outdated leader, which would count the acknowledgement for its own, different entries at the same indices.
+    /// This node first adopts the term in which the snapshot was taken, if that term is newer. Otherwise it could acknowledge the snapshot to an outdated leader, which would count the acknowledgement for its own, different entries at the same indices.
     pub(crate) fn on_snapshot_received(&mut self, meta: SnapshotMeta) {
         let last = meta.last;
         assert!(meta.term >= last.term, "a snapshot is taken in the term of its last entry or later");
@@ -50,8 +49,8 @@ impl Raft {
             self.commit_to(last.index);
         }
         // A node with damaged entries or a lost snapshot may need the received snapshot even if its log reaches further.
-        let lacks = self.needs_snapshot(last);
-        if leads || !lacks {
+        let is_needed = self.needs_snapshot(last);
+        if leads || !is_needed {
             self.out.refused_snapshot = Some(last);
             return;
         }
@@ -71,7 +70,7 @@ impl Raft {
         assert!(self.log.base == last, "the log begins where the snapshot ends");
     }
 
-    /// This node took a snapshot of its own state, and it is durable. Now the snapshot can be offered and the log compacted.
+    /// Records a durable local snapshot, which can now be offered to peers.
     pub(crate) fn on_snapshot_taken(&mut self, last: EntryId) {
         assert!(last.index <= self.applied, "a snapshot covers only applied entries");
         if last.index > self.snapshot.index {
@@ -104,8 +103,7 @@ impl Raft {
         self.log.base
     }
 
-    /// The last entry that all peers have acknowledged, not counting peers that need a snapshot anyway. `None` unless this node leads. If
-    /// the log were compacted further, the slowest peer would need a whole snapshot.
+    /// The lowest match index among the peers that do not need a snapshot, or `None` if this node is not the leader. Compacting beyond it would force a snapshot on the slowest peer.
     pub fn slowest_peer(&self) -> Option<Index> {
         let RoleState::Leader(leader) = &self.role else { return None };
         let reached = leader.peers.values().filter(|progress| !progress.needs_snapshot());

@@ -1,9 +1,8 @@
-//! The behaviour of a node while its disk is full (thesis 3.8: a node promises nothing that is not on its disk).
+//! What a node does while its disk is full (ADR 19).
 //!
-//! The log reports a full disk only where it reserves space, so after a refused write the log is unchanged. The node then pauses: it takes
-//! no entries and no proposals, gives up the leadership and does not stand for election. It still votes, because the log reserves space for
-//! term and vote. Entries that could not be written stay in memory. The node tries to write them again, at growing intervals up to a bound.
-//! Once there is disk space, it continues as if its disk had been slow.
+//! The write-ahead log detects a full disk before it changes anything, so a refused write can be retried. The node *pauses*: it refuses entries and proposals, gives up leadership and does not campaign. It still votes, because the log reserves space for the hard state.
+//!
+//! Unwritten entries stay in memory and are retried with exponential backoff. Once a write succeeds, the node continues as if its disk had merely been slow.
 
 use crate::event::RaftEvent;
 use crate::membership::change::AdminRefusal;
@@ -12,7 +11,7 @@ use crate::role::RoleState;
 use crate::types::message::{Envelope, Message};
 use crate::types::{EntryId, WriteNumber};
 
-/// The state of a node whose disk is full (`storage/disk_full.rs`).
+/// The state of a node whose disk is full.
 #[derive(Copy, Clone, PartialEq, Eq, Hash, Debug)]
 pub(crate) struct Pause {
     /// The ticks until the next attempt to write to the full disk.
@@ -26,17 +25,17 @@ pub(crate) struct Pause {
 }
 
 impl Raft {
-    /// Whether this node's disk is full. Such a node accepts no new entries. If it is the leader, it gives up the leadership.
+    /// Whether this node's disk is full. Such a node accepts no new entries. If it is the leader, it gives up leadership.
     pub fn is_paused(&self) -> bool {
         self.pause.is_some()
     }
 
-    /// The disk had no space for write `from`: neither it nor the later ones that are under way are carried out.
+    /// Pauses, because write `from` and all later ones were refused.
     ///
     /// # Panics
-    /// If no such write is under way.
+    /// If that write is not pending.
     pub(crate) fn on_disk_full(&mut self, from: WriteNumber) {
-        assert!(from <= self.write_number, "only a write that was handed out is refused");
+        assert!(from <= self.write_number, "only a submitted write can fail");
         let carried_log = self.log.on_disk_full(from);
         self.after_disk_full = true;
         self.hard_state_dirty |= self.hard_state_write >= from;
@@ -63,7 +62,7 @@ impl Raft {
         assert!(self.is_paused(), "a node whose disk is full pauses");
     }
 
-    /// Gives up the leadership or the candidacy because the disk is full. A leader hands over if a successor is ready.
+    /// Gives up leadership or the candidacy because the disk is full. A leader hands over if a successor is ready.
     fn step_down_for_full_disk(&mut self) {
         let leader = match &self.role {
             RoleState::Follower(_) => return,
@@ -75,8 +74,7 @@ impl Raft {
         match self.choose_successor(None) {
             Ok(to) if self.can_take_over(leader, to) => self.yield_leadership(to, DISK_FULL),
             Err(AdminRefusal::TransferInProgress { .. }) => {}
-            // Become a follower at once. A candidate has no leadership to transfer. A leader does not wait for a successor to become ready, because
-            // it cannot accept proposals while its disk is full.
+            // Do not wait for a successor to become ready: this leader cannot accept proposals meanwhile.
             Ok(_) | Err(_) => self.become_follower(None, DISK_FULL),
         }
     }
@@ -94,7 +92,7 @@ impl Raft {
         }
     }
 
-    /// The ticks until the node retries a write that failed because the disk was full. `None` if no retry is needed, or a retry is already under way.
+    /// The ticks until the node retries a write that failed because the disk was full. `None` if no retry is needed, or a retry is already in progress.
     pub(crate) fn next_pause_ticks(&self) -> Option<u64> {
         let pause = self.pause.filter(|pause| pause.retry_write.is_none());
         pause.map(|pause| pause.retry_in_ticks)
@@ -115,10 +113,10 @@ impl Raft {
         self.may_write_log() || self.pause.is_none_or(|pause| !pause.hard_state_blocked)
     }
 
-    /// If the disk is full, stores `number` in `pause.retry_write`. The write with this number is a retry: its result shows whether the disk has space again.
+    /// While paused, marks write `number` as the retry that shows whether there is space again.
     pub(crate) fn mark_retry(&mut self, number: WriteNumber) {
         if let Some(pause) = &mut self.pause {
-            assert!(pause.retry_write.is_none(), "one trial at a time");
+            assert!(pause.retry_write.is_none(), "one retry at a time");
             pause.retry_write = Some(number);
             pause.hard_state_blocked = false;
         }
@@ -142,13 +140,13 @@ impl Raft {
 
     /// While the disk is full, lowers outgoing acknowledgements to the last entry that is on disk or in a pending write. Drops messages
     /// that depend on a term, a vote or a snapshot that cannot be written.
-    pub(crate) fn cap_to_written(&self, messages_after_sync: &mut Vec<Envelope>) {
+    pub(crate) fn cap_to_written(&self, messages: &mut Vec<Envelope>) {
         if self.pause.is_none() {
             return;
         }
         let through = self.log.written_through().min(self.log.damage.written_through());
         let voids_vote = self.hard_state_dirty && !self.may_write_hard_state();
-        messages_after_sync.retain_mut(|envelope| {
+        messages.retain_mut(|envelope| {
             if let Message::AppendResponse { matched } = &mut envelope.message {
                 *matched = (*matched).min(through);
                 return !voids_vote && self.install.is_none();
@@ -171,5 +169,5 @@ impl Raft {
     }
 }
 
-/// The reason that a leader reports when it gives up the leadership because its disk is full.
-pub(crate) const DISK_FULL: &str = "its disk is full";
+/// The reason that a leader reports when it gives up leadership because its disk is full.
+pub(crate) const DISK_FULL: &str = "the disk is full";

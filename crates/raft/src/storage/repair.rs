@@ -1,10 +1,8 @@
-//! The repair of damaged entries by peers ("Protocol-Aware Recovery", FAST 2018). A node that has lost the bytes of entries asks its peers
-//! for them by their exact ids, and any peer that holds such an entry intact sends it. By log matching (thesis 3.5) a term and an index
-//! identify one entry for ever, committed or not. So the roles and terms of the two nodes do not matter. No leader is needed either: if all
-//! nodes have lost something, none could be elected.
+//! Repair of damaged entries from peers (Alagappan et al., "Protocol-Aware Recovery for Consensus-Based Storage", FAST 2018; ADR 15).
 //!
-//! Repair must not disturb the other work: a node has one request under way at a time, requests and answers are bounded, the pause between
-//! fruitless rounds doubles, and only one read from the log for repairs runs at a time.
+//! A node requests each damaged entry by id, and any peer with an intact copy sends it. By Log Matching (thesis 3.5), an id identifies one entry forever, committed or not, so roles and terms are irrelevant. Repair needs no leader, which matters because none can be elected while every node is damaged.
+//!
+//! Repair must not crowd out other work. A node has one request in flight at a time, messages are bounded, unsuccessful rounds back off exponentially, and a node serves one repair from disk at a time.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -18,10 +16,10 @@ use crate::types::entry::Entry;
 use crate::types::message::Message;
 use crate::types::{EntryId, Index, NodeId};
 
-/// The state of repairs (`storage/repair.rs`): this node's own requests, and the request of another node that it is answering.
+/// This node's own repair requests, and the one it is serving for a peer.
 #[derive(Clone, PartialEq, Eq, Hash, Debug, Default)]
 pub(crate) struct Repair {
-    /// The peer that has not yet answered the current repair request.
+    /// The peer whose response is outstanding.
     pub(crate) asked: Option<NodeId>,
     /// The peers that are still to be asked in this repair round.
     pub(crate) remaining: Vec<NodeId>,
@@ -29,16 +27,14 @@ pub(crate) struct Repair {
     pub(crate) elapsed_ticks: u64,
     /// The pause before the next repair round, in ticks.
     pub(crate) pause_ticks: u64,
-    /// Whether the current repair round has repaired anything. In one repair round, this node asks its peers one after the other for its lost data.
+    /// Whether the current round, which asks each peer in turn, has repaired anything.
     pub(crate) progressed: bool,
     /// The index from which the next repair request lists missing entries. It moves past entries that no peer could supply, so that later entries are
     /// requested too.
     pub(crate) cursor: Index,
-    /// The nodes that have sent messages to this node since its start. This node also sends repair requests to them. It cannot rely on its list of
-    /// members alone, because the log entry with that list may be damaged.
+    /// The nodes that have sent messages since startup. They are asked too, because the latest membership entry may itself be damaged.
     pub(crate) heard: BTreeSet<NodeId>,
-    /// The peer for which a disk read of entries is under way. If the peer is a candidate that gets a donation, the second value is the last entry of
-    /// its log.
+    /// The peer for which a disk read is in progress, and for a vote catch-up the last entry of that peer's log.
     pub(crate) reading_for: Option<(NodeId, Option<EntryId>)>,
     /// For each voter that has reported a lost snapshot: the last entry that the snapshot covered, according to the voter.
     pub(crate) covered: BTreeMap<NodeId, EntryId>,
@@ -55,8 +51,7 @@ impl Raft {
         }
     }
 
-    /// If this node's log is damaged, records `from` as a peer to ask for repairs. The node cannot rely on its list of members alone, because the log
-    /// entry with that list may be damaged too.
+    /// Remembers `from` as a peer to ask for repairs, if this node is damaged.
     pub(crate) fn record_repair_peer(&mut self, from: NodeId) {
         if !self.log.damage.is_empty() && self.repair.heard.len() < MAX_HEARD_LEN {
             self.repair.heard.insert(from);
@@ -78,7 +73,7 @@ impl Raft {
         self.log.damage.snapshot_lost || self.log.damage.missing().next().is_some()
     }
 
-    /// For how many ticks this node waits for the answer to a repair request.
+    /// How many ticks this node waits for the response to a repair request.
     fn repair_timeout_ticks(&self) -> u64 {
         self.config.heartbeat_ticks.saturating_mul(2)
     }
@@ -126,8 +121,7 @@ impl Raft {
         self.send(peer, Message::RepairRequest { wanted: self.wanted(), lost_snapshot });
     }
 
-    /// Answers a peer's repair request, in any role and any term. This node sends the requested entries that it holds; both term and index must
-    /// match. If this node has compacted the entries, it offers its snapshot instead.
+    /// Sends a peer the requested entries, regardless of role and term. If they are compacted, offers the snapshot instead.
     pub(crate) fn on_repair_request(&mut self, from: NodeId, wanted: &[EntryId], lost_base: Option<EntryId>) {
         if let Some(lost_base) = lost_base {
             self.on_peer_lost_snapshot(from, lost_base);
@@ -147,14 +141,13 @@ impl Raft {
             .enumerate()
             .take_while(|(position, id)| id.index.0 == first.index.0 + *position as u64);
         let through = consecutive.last().map_or(first.index, |(_, id)| id.index);
-        // If another disk read for a repair is under way, the request is dropped. The peer will retry.
+        // If another disk read for a repair is in progress, the request is dropped. The peer will retry.
         self.read_for(from, None, first.index, through);
     }
 
-    /// Requests a disk read of entries to send to `peer`. Returns false if an earlier read of this kind is still under way.
+    /// Requests a disk read of entries to send to `peer`. Returns false if an earlier read of this kind is still in progress.
     ///
-    /// If `catch_up_after` is `None`, the peer needs the entries to repair its log. Otherwise the peer is a candidate that lacks the entries, and its
-    /// log ends with `catch_up_after`.
+    /// If `catch_up_after` is `None`, the peer needs the entries to repair its log. Otherwise the peer is a candidate that lacks the entries, and its log ends with `catch_up_after`.
     pub(crate) fn read_for(
         &mut self,
         peer: NodeId,
@@ -208,8 +201,7 @@ impl Raft {
             && !self.log.damage.contains(id.index)
     }
 
-    /// Answers a repair request for which this node sends no entries. Offers this node's snapshot if it covers the wanted entries. If the peer has
-    /// lost its own snapshot and this node's is too old to replace it, asks the caller to take a new snapshot.
+    /// Responds to a repair request without entries, offering the snapshot if it would help. If the peer has lost its snapshot and this node's is too old to replace it, asks the caller for a new one.
     fn offer_snapshot(&mut self, from: NodeId, wanted: &[EntryId], lost_base: Option<EntryId>) {
         let (base, snapshot) = (self.log.base, self.snapshot);
         let is_covered = wanted.iter().any(|id| id.index <= base.index && id.index <= snapshot.index);
@@ -220,7 +212,7 @@ impl Raft {
         self.send(from, Message::RepairResponse { entries: Vec::new(), snapshot });
     }
 
-    /// Sends entries that were read from disk to `peer`, as a repair or a donation. `entries` is empty if they were compacted meanwhile.
+    /// Sends entries that were read from disk for a repair or a vote catch-up. `entries` is empty if they were compacted meanwhile.
     pub(crate) fn on_fetched_for_repair(&mut self, peer: NodeId, entries: Vec<Entry>) {
         match self.repair.reading_for.take_if(|(reading_for, _)| *reading_for == peer) {
             Some((_, Some(_))) if entries.is_empty() => {}
@@ -231,8 +223,7 @@ impl Raft {
         }
     }
 
-    /// Handles a peer's answer to a repair request. Only entries that are missing here under exactly the same id are taken. No further
-    /// check is needed, because an id identifies one entry.
+    /// Handles a peer's response to a repair request. Only entries that are missing here under exactly the same id are taken. No further check is needed, because an id identifies one entry.
     pub(crate) fn on_repair_response(&mut self, from: NodeId, entries: &[Entry], snapshot: EntryId) {
         let taken = entries.iter().filter(|entry| self.log.repair(entry)).count() as u64;
         if taken > 0 {
@@ -289,7 +280,7 @@ impl Raft {
 
 /// The maximum number of entry ids in one repair request.
 pub(crate) const MAX_REPAIR_IDS: usize = 256;
-/// A node with damaged data remembers the peers that send it messages, to ask them for repairs. This is the maximum number of such peers.
+/// The maximum size of `Repair::heard`.
 const MAX_HEARD_LEN: usize = 32;
 /// The longest pause between two unsuccessful repair rounds, in election timeouts.
 const MAX_REPAIR_PAUSE_TIMEOUTS: u64 = 8;

@@ -6,7 +6,7 @@ use crate::types::entry::{Entry, HardState, Membership, Payload};
 use crate::types::snapshot::SnapshotMeta;
 use crate::types::{EntryId, Index};
 
-/// The result of the log's recovery, the input of [`crate::raft::Raft::new`]. All of it is durable.
+/// The durable state that a node recovers from disk and passes to [`Raft::new`](crate::Raft::new).
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Stored {
     /// Term and vote.
@@ -22,8 +22,7 @@ pub struct Stored {
     pub snapshot_lost: Option<EntryId>,
     /// The entry before the first one in the log: [`EntryId::ZERO`] until the log is first compacted.
     pub base: EntryId,
-    /// The first entry of each run of equal terms, in log order. Invariant: terms and indices rise strictly; empty only if the log is
-    /// empty.
+    /// The first entry of each run of equal terms, in log order. Invariant: terms and indices strictly increase; empty only if the log is empty.
     pub term_starts: Vec<EntryId>,
     /// The membership of the snapshot, and all membership entries of the log after it, with their indices, in order. Without a snapshot,
     /// those of the whole log. Damaged membership entries are missing.
@@ -43,7 +42,7 @@ impl Stored {
     /// The state of a node whose log consists of exactly `entries`, from index 1 on, all of them in memory.
     ///
     /// # Panics
-    /// If the entries are not consecutive from index 1, or their terms fall.
+    /// If the entries are not consecutive from index 1, or their terms decrease.
     pub fn from_entries(hard_state: HardState, entries: Vec<Entry>) -> Stored {
         let mut stored = Stored {
             hard_state,
@@ -58,7 +57,7 @@ impl Stored {
         };
         for entry in &entries {
             assert!(entry.id.index == stored.last.index.next(), "stored entries are consecutive");
-            assert!(entry.id.term >= stored.last.term, "terms never fall along the log");
+            assert!(entry.id.term >= stored.last.term, "terms never decrease along the log");
             if stored.term_starts.last().is_none_or(|first| first.term < entry.id.term) {
                 stored.term_starts.push(entry.id);
             }

@@ -1,4 +1,4 @@
-//! The contents of the log: entries, and the hard state that is persisted beside them (thesis 3.4, figure 3.1).
+//! Persistent state (thesis figure 3.1): log entries, memberships and the hard state.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -7,17 +7,14 @@ use bytes::Bytes;
 
 use crate::types::{EntryId, MAX_NUMBER, NodeId, Term};
 
-/// One slot of the log.
+/// A log entry.
 #[derive(Clone, PartialEq, Eq, Hash, Debug)]
 pub struct Entry {
     /// The term and index of this entry.
     pub id: EntryId,
-    /// The leader's wall clock in milliseconds since 1970, never lower than that of the entry before.
-    /// The only clock that `apply` sees.
+    /// The leader's wall clock in milliseconds since the Unix epoch. Never decreases along the log. This is the only wall clock that the state machine sees.
     pub timestamp_ms: u64,
-    /// For how many milliseconds the cluster has had a leader, by the monotonic clocks of its leaders. It never falls, never jumps, and
-    /// never runs faster than real time. It stands still while no node leads. Durations that the replicated state depends on are measured
-    /// by it, because wall clocks jump.
+    /// How long the cluster has had a leader, in milliseconds of its leaders' monotonic clocks. It never decreases, jumps or runs faster than real time, so the state machine should measure durations with it.
     pub uptime_ms: u64,
     /// The content of the entry: a no-op, a command or a membership.
     pub payload: Payload,
@@ -28,19 +25,18 @@ pub struct Entry {
 pub enum Payload {
     /// The first entry of each leader. It commits the entries of earlier terms (thesis 3.6.2) and allows reads (6.4).
     Noop,
-    /// A command for the state machine. The socket, the log, the peers and apply share the same buffer.
+    /// A command for the state machine. The network, the log and the state machine share one buffer.
     Command(Bytes),
     /// The members from this entry on (thesis 4.1).
     Membership(Arc<Membership>),
 }
 
-/// The members of the cluster. While a change is under way there are two sets of voters, and a majority of each must agree (joint
-/// consensus, thesis 4.3).
+/// The members of the cluster. While a change is in progress there are two sets of voters, and a majority of each must agree (joint consensus, thesis 4.3).
 #[derive(Clone, PartialEq, Eq, Hash, Debug, Default)]
 pub struct Membership {
-    /// The voters; while a change is under way, the new ones.
+    /// The voters; while a change is in progress, the new ones.
     pub voters: BTreeSet<NodeId>,
-    /// The old voters while a change is under way, else empty.
+    /// The old voters while a change is in progress, else empty.
     pub voters_outgoing: BTreeSet<NodeId>,
     /// Nodes that receive the log but never count in quorums. Invariant: disjoint from both voter sets.
     pub learners: BTreeSet<NodeId>,
@@ -55,15 +51,14 @@ pub struct Membership {
     pub reserved_ids: BTreeSet<NodeId>,
 }
 
-/// The state that a node must remember besides its log. If a node forgot its vote, a term could have two leaders (thesis 3.4).
+/// The state that a node must persist besides its log (thesis 3.8). If a node forgot its vote, a term could have two leaders.
 #[derive(Copy, Clone, PartialEq, Eq, Hash, Debug, Default)]
 pub struct HardState {
     /// The highest term seen.
     pub term: Term,
     /// The node that this node voted for in the current term.
     pub vote: Option<NodeId>,
-    /// This node may have forgotten entries and votes, because its data directory was empty or is an older copy: it neither votes nor counts until it has
-    /// caught up (`storage/rollback.rs`).
+    /// Whether this node may have forgotten entries and votes, because its data directory was wiped or is an older copy. It then neither votes nor counts toward quorums until it has stored an entry that was committed without it. In a cluster of two voters, it may still vote for the other one.
     pub rolled_back: bool,
 }
 
@@ -97,7 +92,7 @@ impl Entry {
 }
 
 impl Membership {
-    /// A membership of these voters, with no change under way.
+    /// A membership of these voters, with no change in progress.
     pub fn from_voters(voters: impl IntoIterator<Item = NodeId>) -> Membership {
         Membership { voters: voters.into_iter().collect(), ..Membership::default() }
     }
@@ -107,7 +102,7 @@ impl Membership {
         self.voters.contains(&node) || self.voters_outgoing.contains(&node)
     }
 
-    /// All members, voters of both sets and learners, in order of their ids.
+    /// All voters and learners.
     pub fn members(&self) -> BTreeSet<NodeId> {
         self.voters.iter().chain(&self.voters_outgoing).chain(&self.learners).copied().collect()
     }

@@ -1,4 +1,4 @@
-//! The basic types of the protocol: ids, terms and indices. Each has its own type, so they cannot be mixed up. Terms and indices never wrap around on overflow.
+//! Newtypes for ids, terms and indices. Arithmetic on them panics instead of wrapping.
 
 use std::fmt;
 use std::hash::{Hash, Hasher};
@@ -9,24 +9,24 @@ use crate::types::mac;
 /// The highest term, index or round allowed in a log or a message. Real values are far lower, and adding two values cannot overflow.
 pub const MAX_NUMBER: u64 = 1 << 62;
 
-/// The highest valid node id. Ids only rise, so no node can be added after this id is used.
+/// The highest valid node id. JSON clients can represent every id exactly.
 pub const MAX_NODE_ID: u64 = 1 << 53;
 
-/// A node of the cluster. The cluster gives each id once and never reuses it. Zero is not an id.
+/// The id of a node, from 1 to [`MAX_NODE_ID`]. A cluster never reuses an id.
 #[derive(Copy, Clone, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct NodeId(u64);
 
 impl NodeId {
-    /// The id with this number.
+    /// Creates an id from a trusted number.
     ///
     /// # Panics
-    /// If `number` is zero or above [`MAX_NODE_ID`]. Numbers from the wire, from the disk or from a user go through [`NodeId::checked`].
+    /// If `number` is zero or above [`MAX_NODE_ID`]. Use [`NodeId::checked`] or `TryFrom` for untrusted input.
     pub const fn new(number: u64) -> NodeId {
-        assert!(number != 0 && number <= MAX_NODE_ID, "a node id is between 1 and MAX_NODE_ID");
+        assert!(number != 0 && number <= MAX_NODE_ID, "a node id must be between 1 and MAX_NODE_ID");
         NodeId(number)
     }
 
-    /// The node id with this number; `None` if the number is 0 or above `MAX_NODE_ID`. Use it for numbers from the network, the disk or a user.
+    /// Creates an id, or returns `None` if `number` is zero or above [`MAX_NODE_ID`].
     pub const fn checked(number: u64) -> Option<NodeId> {
         if number == 0 || number > MAX_NODE_ID { None } else { Some(NodeId(number)) }
     }
@@ -77,7 +77,7 @@ impl Term {
     /// If the term is `u64::MAX`: terms never wrap (a wrapped term would let an old leader win).
     #[must_use]
     pub fn next(self) -> Term {
-        Term(self.0.checked_add(1).expect("terms never wrap: 2^64 elections cannot have happened"))
+        Term(self.0.checked_add(1).expect("terms do not overflow"))
     }
 }
 
@@ -101,7 +101,7 @@ impl Index {
     /// If the index is 0.
     #[must_use]
     pub fn prev(self) -> Index {
-        Index(self.0.checked_sub(1).expect("nothing stands before index 0"))
+        Index(self.0.checked_sub(1).expect("index 0 has no predecessor"))
     }
 
     /// This index plus `count`.
@@ -110,11 +110,11 @@ impl Index {
     /// If the result does not fit.
     #[must_use]
     pub fn plus(self, count: u64) -> Index {
-        Index(self.0.checked_add(count).expect("indices never wrap"))
+        Index(self.0.checked_add(count).expect("indices do not overflow"))
     }
 }
 
-/// The id of an entry. Term and index together identify one entry for ever (Log Matching, thesis 3.5).
+/// The id of an entry. Term and index together identify one entry forever (Log Matching, thesis 3.5).
 ///
 /// Ids are ordered as logs are compared in votes: by term first, then by index (thesis 3.6.1).
 #[derive(Copy, Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Default)]
@@ -150,8 +150,7 @@ pub struct GroupId(pub u32);
 pub struct StartId {
     /// How many times the node has started on this data directory. Starts that no peer has seen are not counted.
     pub number: u64,
-    /// A value that lets the node verify that it created this start id. The upper 32 bits are random. The lower 32 bits are a keyed hash
-    /// ([`mac`](crate::types::mac::mac)) of the random bits and `number`.
+    /// 32 random bits, followed by 32 bits of a [MAC](crate::mac) over them and `number`. The node can thus verify that it created this id.
     pub value: u64,
 }
 
@@ -179,8 +178,7 @@ impl StartId {
 #[derive(Copy, Clone, PartialEq, Eq, PartialOrd, Ord, Default)]
 pub struct WriteNumber(pub u64);
 
-/// Hashes nothing on purpose. The simulator's state explorer identifies states by their hash, and states that differ only in write numbers
-/// behave in the same way.
+/// Hashes nothing: the model checker identifies states by their hash, and states that differ only in write numbers behave identically.
 impl Hash for WriteNumber {
     fn hash<H: Hasher>(&self, _: &mut H) {}
 }
@@ -241,7 +239,7 @@ impl ClusterId {
     pub fn new(token: u128, random: u128) -> ClusterId {
         let random = random >> 32;
         let words = [random >> 64, random & u128::from(u64::MAX)];
-        let tag = mac::mac(token, words.map(|word| u64::try_from(word).expect("64 bits fit")));
+        let tag = mac::mac(token, words.map(|word| u64::try_from(word).expect("the value has 64 bits")));
         ClusterId((random << 32 | u128::from(tag >> 32)).to_be_bytes())
     }
 

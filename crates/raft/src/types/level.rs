@@ -36,7 +36,7 @@ impl Level {
         Level { engine: self.engine.max(other.engine), machine: self.machine.max(other.machine) }
     }
 
-    /// Combines two feature levels: takes the lower `engine` version and the lower `machine` version.
+    /// The field-by-field minimum of two feature levels.
     #[must_use]
     pub fn pointwise_min(self, other: Level) -> Level {
         Level { engine: self.engine.min(other.engine), machine: self.machine.min(other.machine) }

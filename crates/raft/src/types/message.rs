@@ -1,4 +1,16 @@
-//! The messages between nodes. Each variant names the sender, the receiver, the moment at which it is sent, and the section of the thesis.
+//! The messages between nodes.
+//!
+//! Messages are one-way, so each RPC of the thesis becomes a request and a response:
+//!
+//! | thesis | here |
+//! |---|---|
+//! | RequestVote | [`Message::VoteRequest`], preceded by [`Message::PreVoteRequest`] |
+//! | AppendEntries | [`Message::AppendRequest`] |
+//! | AppendEntries without entries | [`Message::Heartbeat`] |
+//! | InstallSnapshot | [`Message::SnapshotOffer`] |
+//! | TimeoutNow | [`Message::TimeoutNow`] |
+//!
+//! The network may drop, delay, duplicate and reorder them.
 
 use crate::types::entry::Entry;
 use crate::types::level::Level;
@@ -32,14 +44,14 @@ impl Envelope {
     }
 }
 
-/// A peer's report about itself in each heartbeat response: whether it could take over the leadership now.
+/// A node's report on how suitable it is as leader, sent in each heartbeat response.
 #[derive(Copy, Clone, PartialEq, Eq, Hash, Debug)]
 pub struct PeerHealth {
     /// The priority of the peer, see [`crate::config::Config::priority`].
     pub priority: u8,
     /// The write latency of the peer's disk, in ticks: the mean of recent writes. If the current write has already taken longer, this is its duration so far.
     pub disk_ticks: u32,
-    /// Whether the peer recently gave up the leadership because its disk was too slow or its entries did not reach the followers.
+    /// Whether the peer recently gave up leadership because its disk was too slow or its entries did not reach the followers.
     pub in_cooldown: bool,
     /// The peer can acknowledge no more entries for now: its disk or its in-memory window is full, or it has lost data.
     pub full: bool,
@@ -61,11 +73,10 @@ impl Default for PeerHealth {
     }
 }
 
-/// A loss of acknowledged entries that a peer has reported to the leader (`storage/rollback.rs`).
+/// The leader's acknowledgement of a peer's report that it was [rolled back](crate::entry::HardState::rolled_back).
 #[derive(Copy, Clone, PartialEq, Eq, Hash, Debug)]
 pub struct Rollback {
-    /// A random number, never 0, that the peer chose when it reported its lost entries. The leader repeats the number in its answers, so the peer can
-    /// ignore answers to earlier reports.
+    /// The nonzero random id from the peer's report. Lets the peer ignore acknowledgements of earlier reports.
     pub id: u64,
     /// The first entry that the leader appends after the report. The peer counts in quorums again once it holds this entry and knows that it is committed.
     pub rejoin_at: EntryId,
@@ -78,10 +89,10 @@ pub enum Message {
     PreVoteRequest {
         /// The last entry of the candidate's log.
         last: EntryId,
-        /// Whether sender and receiver are the only two voters. Then the receiver may vote even if it has lost data (`storage/rollback.rs`).
+        /// Whether sender and receiver are the only two voters. The receiver may then vote even if it was rolled back.
         two_voters: bool,
     },
-    /// Voter to pre-candidate: the answer to a `PreVoteRequest`.
+    /// Voter to pre-candidate: the response to a `PreVoteRequest`.
     PreVoteResponse {
         /// Whether the voter would vote for the pre-candidate. A refusal carries the voter's own term.
         granted: bool,
@@ -92,18 +103,17 @@ pub enum Message {
         last: EntryId,
         /// Why the candidate started the election. This decides whether voters that hear a leader consider the request.
         reason: CampaignReason,
-        /// Whether sender and receiver are the only two voters. Then the receiver may vote even if it has lost data (`storage/rollback.rs`).
+        /// Whether sender and receiver are the only two voters. The receiver may then vote even if it was rolled back.
         two_voters: bool,
     },
-    /// Voter to candidate: the answer to a `VoteRequest`. A granted vote is sent only after it is durable.
+    /// Voter to candidate: the response to a `VoteRequest`. A granted vote is sent only after it is durable.
     VoteResponse {
         /// Whether the vote was given.
         granted: bool,
-        /// The voter's wall clock in milliseconds since 1970; 0 if the voter does not know it.
+        /// The voter's wall clock in milliseconds since the Unix epoch; 0 if the voter does not know it.
         wall_ms: u64,
     },
-    /// Voter to pre-candidate or candidate, instead of a refusal: entries that the candidate's log lacks. The candidate appends them to its
-    /// log and asks again (`election/catch_up.rs`).
+    /// Voter to pre-candidate or candidate, instead of a refusal: the entries that the candidate is missing. It appends them and campaigns again.
     VoteCatchUp {
         /// The id of the candidate's last entry. The voter's log also contains this entry.
         prev: EntryId,
@@ -119,8 +129,7 @@ pub enum Message {
         /// The leader's commit index. The receiver commits up to min(this, last entry that this request covers).
         commit: Index,
     },
-    /// Leader to peer: the peer needs entries that the leader has compacted, and a snapshot covers them (thesis 5.2). The peer fetches the
-    /// snapshot outside of the protocol. It answers with an `AppendResponse` once it holds all that the snapshot covers.
+    /// Leader to peer: the peer needs compacted entries (thesis 5.1). It fetches the snapshot outside of this protocol, and sends an `AppendResponse` once it has installed it.
     SnapshotOffer {
         /// The last entry that the snapshot covers.
         last: EntryId,
@@ -131,55 +140,50 @@ pub enum Message {
         /// The index up to which the peer's log is durable and known to equal the leader's.
         matched: Index,
     },
-    /// Peer to leader: `prev` of the request is not in the peer's log (thesis 3.5, conflict hints as in its footnote).
+    /// Peer to leader: the consistency check failed, because `prev` is not in the peer's log (thesis 3.5).
     AppendRejected {
-        /// The index of `prev` in the refused request, so that the leader recognises a stale refusal.
+        /// The index of `prev` in the rejected request, so that the leader can recognize a stale rejection.
         prev: Index,
         /// The last entry at which the two logs may still agree. To find it, the peer searches its log backwards from index `prev`. It skips entries
         /// with a higher term than the leader's entry at `prev`.
         hint: EntryId,
     },
-    /// Leader to peer, on a timer and when reads wait: "I still lead" (thesis 3.4, 6.4).
+    /// Leader to peer, periodically and for reads: asserts leadership (thesis 3.4, 6.4).
     Heartbeat {
         /// The leader's commit index, capped at the last entry that the receiver has acknowledged. The receiver's later entries may come from a
         /// deposed leader, and must not be committed.
         commit: Index,
-        /// The number of this heartbeat round within the term. The answer repeats it, so that a late answer does not confirm a later read.
+        /// The number of this heartbeat round within the term. The response repeats it, so that a late response does not confirm a later read.
         round: u64,
-        /// Whether the leader asks for a lease: the peer is to vote for no other node for a while (thesis 6.4.1). False during a leadership
-        /// transfer, because the peers shall vote for the successor.
+        /// Whether the peer should promise not to vote for a while (thesis 6.4.1). False during a leadership transfer.
         requests_lease: bool,
         /// The last entry that the peer has acknowledged in this term, or [`EntryId::ZERO`]. If the peer does not hold this entry, it has
         /// lost it.
         last_acked: EntryId,
-        /// The keyed hash that the peer sent in its heartbeat responses of this term; 0 before the first response. With this hash, even a peer that
-        /// has lost data can verify that it once answered this leader.
+        /// The MAC from the peer's heartbeat responses in this term, or 0 before the first. It proves to a rolled back peer that it once responded to this leader.
         mac: u64,
-        /// Set if the peer has reported lost entries: names the entry that the peer must hold before it counts in quorums again.
+        /// Set while the leader knows the peer to be rolled back.
         rollback: Option<Rollback>,
     },
-    /// Peer to leader: the answer to a `Heartbeat`. It does not wait for a disk write, unless the peer is behind.
+    /// Peer to leader: the response to a `Heartbeat`. It does not wait for a disk write, unless the peer is rolled back.
     HeartbeatResponse {
-        /// The round number of the heartbeat that the peer answers. 0 if this response confirms no heartbeat, for example because the heartbeat had
-        /// an outdated term.
+        /// The round being acknowledged, or 0 for none, for example because the heartbeat had a stale term.
         round: u64,
-        /// The peer's report on whether it could take over the leadership, including its priority and its disk speed.
+        /// The peer's report on whether it could take over leadership, including its priority and its disk speed.
         health: PeerHealth,
-        /// The peer's wall clock in milliseconds since 1970; 0 if the peer does not know it.
+        /// The peer's wall clock in milliseconds since the Unix epoch; 0 if the peer does not know it.
         wall_ms: u64,
         /// The highest feature level that the peer's binary supports. All fields of the `Level` are 0 if the peer does not report a level.
         features: Level,
         /// For this many microseconds of its own clock, counted from the arrival of the heartbeat, the peer votes for no other node, not
         /// even after a crash (thesis 6.4.1). 0 if the peer promises nothing.
         promise_us: u64,
-        /// Normally 0. If the peer has lost acknowledged entries, it reports that with a random number here, which the leader repeats in its answers.
-        /// The peer persists its `rolled_back` flag before it sends this report.
+        /// A random id if the peer is rolled back, otherwise 0. The peer persists its `rolled_back` flag before it reports this.
         rollback_id: u64,
-        /// A keyed hash of the term ([`mac`](crate::types::mac)). The leader returns it in heartbeats, as proof that the peer has answered in this term.
+        /// A [MAC](crate::mac) of the term, which the leader echoes in its heartbeats.
         mac: u64,
     },
-    /// Asks a peer for entries that are damaged on the sender's disk. The sender repeats the request periodically. The receiver answers regardless of
-    /// its current term, because an `EntryId` always names the same entry.
+    /// Asks a peer for entries that are damaged on the sender's disk. The sender repeats the request periodically. The receiver responds regardless of its current term, because an `EntryId` always names the same entry.
     RepairRequest {
         /// The ids of the lost entries, ascending; at most 256.
         wanted: Vec<EntryId>,
@@ -187,7 +191,7 @@ pub enum Message {
         /// that covers this entry.
         lost_snapshot: Option<EntryId>,
     },
-    /// Peer to damaged node: the answer to a `RepairRequest`, valid in every term. The receiver ignores entries that it does not need.
+    /// Peer to damaged node: the response to a `RepairRequest`, valid in every term. The receiver ignores entries that it does not need.
     RepairResponse {
         /// Those of the wanted entries that are intact at the sender, as many as fit into a message.
         entries: Vec<Entry>,
@@ -195,7 +199,7 @@ pub enum Message {
         /// covers, or [`EntryId::ZERO`] if no snapshot is offered.
         snapshot: EntryId,
     },
-    /// Leader to its successor: "stand for election now" (thesis 3.10). The successor holds all entries of the leader.
+    /// Leader to its up-to-date successor: start an election now (thesis 3.10).
     TimeoutNow {
         /// The leader's newest heartbeat round when it sent `TimeoutNow`. Voters are released from the lease promises of this and earlier rounds.
         /// Promises for later rounds stay valid.
@@ -226,7 +230,7 @@ impl Message {
     }
 }
 
-/// Why a node stands for election.
+/// Why a node started an election.
 #[derive(Copy, Clone, PartialEq, Eq, Hash, Debug)]
 pub enum CampaignReason {
     /// The candidate has not heard from a leader for an election timeout. If a voter still hears from a leader, that voter refuses its vote and does

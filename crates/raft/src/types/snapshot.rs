@@ -50,7 +50,7 @@ pub struct SnapshotId {
 }
 
 impl SnapshotMeta {
-    /// How many bytes `encode` writes.
+    /// The number of bytes that `encode` writes.
     pub fn encoded_len(&self) -> usize {
         META_FIXED_BYTES + self.membership.encoded_len()
     }
@@ -77,13 +77,13 @@ impl SnapshotMeta {
         let membership = Arc::new(Membership::decode(from.0)?);
         from.end()?;
         if membership_index > last.index || last.index == Index(0) {
-            return Err(DecodeError::Invalid("the place of a membership"));
+            return Err(DecodeError::Invalid("snapshot membership index"));
         }
         if term < last.term {
-            return Err(DecodeError::Invalid("the term of a snapshot"));
+            return Err(DecodeError::Invalid("snapshot term"));
         }
         if level.engine == 0 || level.machine == 0 {
-            return Err(DecodeError::Invalid("the feature level of a snapshot"));
+            return Err(DecodeError::Invalid("snapshot feature level"));
         }
         Ok(SnapshotMeta { last, term, timestamp_ms, uptime_ms, membership_index, membership, level })
     }

@@ -1,15 +1,17 @@
-//! The interface between Quorate and a disk. The real disk is in `disk/real.rs`. The simulated disk, which loses and
-//! tears unsynced writes, is in the crate `sim`.
+//! The file system interface, which lets the simulator replace the disk.
+//!
+//! `real` implements it with the operating system, and `overlay` adds a copy-on-write layer. The `quorate-sim` crate has an implementation that loses and tears unsynced writes.
 
 pub(crate) mod overlay;
 pub(crate) mod real;
 
 use std::io;
 
-/// A directory on a disk. Names are plain file names within it, with at most one `/` for a subdirectory.
+/// A directory of files. Names are relative to it and contain at most one `/`.
 ///
-/// The crash model: bytes from `write_at` are durable only after `sync` of the file; a created, renamed or removed
-/// name is durable only after `sync_dir` of its directory.
+/// # Crash model
+///
+/// Written bytes are durable only after [`sync`](Disk::sync) of their file. Creating, renaming or removing a file is durable only after [`sync_dir`](Disk::sync_dir) of its directory.
 pub trait Disk {
     /// An open file.
     type File;
@@ -18,9 +20,9 @@ pub trait Disk {
     fn create_dir(&self, name: &str) -> io::Result<()>;
     /// Opens an existing file for reading and writing.
     fn open(&self, name: &str) -> io::Result<Self::File>;
-    /// Creates a file with mode 0600; an error of kind `AlreadyExists` if it exists.
+    /// Creates a file with mode 0600. Fails with `AlreadyExists` if it exists.
     fn create(&self, name: &str) -> io::Result<Self::File>;
-    /// Reads up to `buffer.len()` bytes at `offset`; 0 at the end of the file.
+    /// Reads up to `buffer.len()` bytes at `offset`. Returns 0 at the end of the file.
     fn read_at(&self, file: &Self::File, buffer: &mut [u8], offset: u64) -> io::Result<usize>;
     /// Writes all of `bytes` at `offset`.
     fn write_at(&self, file: &Self::File, bytes: &[u8], offset: u64) -> io::Result<()>;
@@ -30,8 +32,7 @@ pub trait Disk {
     fn set_len(&self, file: &Self::File, len: u64) -> io::Result<()>;
     /// The length of the file in bytes.
     fn len(&self, file: &Self::File) -> io::Result<u64>;
-    /// Makes the data of the file durable (`fdatasync`). After an error all writes since the last successful sync may
-    /// be lost: the caller stops and never retries.
+    /// Makes the file's data durable (`fdatasync`). After an error, every write since the last successful sync may be lost, so the caller must not retry.
     fn sync(&self, file: &Self::File) -> io::Result<()>;
     /// Makes the names in the directory `name` durable. The empty name is the top directory.
     fn sync_dir(&self, name: &str) -> io::Result<()>;
@@ -41,7 +42,6 @@ pub trait Disk {
     fn remove(&self, name: &str) -> io::Result<()>;
     /// The names of the files in directory `name`, sorted.
     fn list(&self, name: &str) -> io::Result<Vec<String>>;
-    /// Locks the file `name` until the returned file is closed; an error of kind `WouldBlock` if another process
-    /// holds the lock.
+    /// Locks the file `name` until the returned handle is dropped. Fails with `WouldBlock` if another process holds the lock.
     fn lock(&self, name: &str) -> io::Result<Self::File>;
 }

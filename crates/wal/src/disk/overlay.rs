@@ -1,5 +1,4 @@
-//! A copy-on-write disk that keeps all changes in memory. It lets normal recovery run on a data directory while the real files stay
-//! unchanged. Used to inspect data that must not be modified, and to read a log with a torn tail.
+//! A copy-on-write disk, for running normal recovery on a data directory that must not be modified.
 
 use std::cell::{Cell, RefCell};
 use std::collections::{BTreeMap, BTreeSet};
@@ -21,8 +20,7 @@ pub struct Overlay<D: Disk> {
 /// The changes that an `Overlay` keeps in memory.
 #[derive(Debug)]
 struct Layer<F> {
-    /// The files that were opened, created, renamed or removed on this copy-on-write disk, by name. `None` means that the file was removed or renamed
-    /// to another name.
+    /// Every file touched through the overlay. `None` marks a file that was removed or renamed.
     files: BTreeMap<String, Option<Rc<OverlayPages<F>>>>,
     /// The directories that were created.
     directories: BTreeSet<String>,
@@ -91,7 +89,7 @@ impl<D: Disk> Overlay<D> {
         let mut page = Box::new([0; PAGE_BYTES]);
         let from = number * PAGE_BYTES as u64;
         let counts = overlay.lower_len.get().saturating_sub(from).min(PAGE_BYTES as u64);
-        let counts = usize::try_from(counts).expect("a page is small");
+        let counts = usize::try_from(counts).expect("a page offset fits in a usize");
         let mut done = 0;
         while let (Some(lower), true) = (&overlay.lower, done < counts) {
             match self.lower.read_at(lower, &mut page[done..counts], from + done as u64)? {
@@ -147,7 +145,7 @@ impl<D: Disk> Disk for Overlay<D> {
         while done < len {
             let at = offset + done as u64;
             let page = self.page(overlay, at / PAGE_BYTES as u64)?;
-            let within = usize::try_from(at % PAGE_BYTES as u64).expect("a page is small");
+            let within = usize::try_from(at % PAGE_BYTES as u64).expect("a page offset fits in a usize");
             let step = (len - done).min(PAGE_BYTES - within);
             buffer[done..done + step].copy_from_slice(&page[within..within + step]);
             done += step;
@@ -162,7 +160,7 @@ impl<D: Disk> Disk for Overlay<D> {
             let at = offset + done as u64;
             let number = at / PAGE_BYTES as u64;
             let mut page = self.page(overlay, number)?;
-            let within = usize::try_from(at % PAGE_BYTES as u64).expect("a page is small");
+            let within = usize::try_from(at % PAGE_BYTES as u64).expect("a page offset fits in a usize");
             let step = (bytes.len() - done).min(PAGE_BYTES - within);
             page[within..within + step].copy_from_slice(&bytes[done..done + step]);
             overlay.pages.borrow_mut().insert(number, page);
@@ -183,7 +181,7 @@ impl<D: Disk> Disk for Overlay<D> {
         if len < overlay.len.get() {
             let number = len / PAGE_BYTES as u64;
             let mut page = self.page(overlay, number)?;
-            page[usize::try_from(len % PAGE_BYTES as u64).expect("a page is small")..].fill(0);
+            page[usize::try_from(len % PAGE_BYTES as u64).expect("a page offset fits in a usize")..].fill(0);
             let mut pages = overlay.pages.borrow_mut();
             pages.split_off(&number);
             pages.insert(number, page);
@@ -244,5 +242,4 @@ impl<D: Disk> Disk for Overlay<D> {
     }
 }
 
-/// The size of the pages in which written data is kept in memory, in bytes.
 const PAGE_BYTES: usize = 4096;

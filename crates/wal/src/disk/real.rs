@@ -1,5 +1,4 @@
-//! The disk of the operating system: one directory, positional reads and writes, preallocation, fdatasync, flock. All
-//! calls are safe functions of std and rustix.
+//! [`Disk`] on the operating system's file system.
 
 use std::fs::{DirBuilder, File, OpenOptions, TryLockError};
 use std::io;
@@ -13,7 +12,7 @@ use rustix::io::{Errno, retry_on_intr};
 use crate::disk::Disk;
 use crate::error::LogError;
 
-/// A directory of the operating system. Clones are cheap and refer to the same directory.
+/// A directory in the operating system's file system. Clones are cheap and refer to the same directory.
 #[derive(Clone, Debug)]
 pub struct RealDisk {
     dir: Arc<Path>,
@@ -21,10 +20,10 @@ pub struct RealDisk {
 }
 
 impl RealDisk {
-    /// Opens the data directory at `path`, or creates it, readable by the owner only.
+    /// Opens the directory at `path`, creating it with mode 0700 if necessary.
     ///
     /// # Errors
-    /// [`LogError::NotADirectory`] if a file is there, else [`LogError::NotWritable`].
+    /// [`LogError::NotADirectory`] if `path` is a file, otherwise [`LogError::NotWritable`].
     pub fn open(path: impl AsRef<Path>) -> Result<RealDisk, LogError> {
         let path = path.as_ref();
         if path.is_file() {
@@ -38,7 +37,7 @@ impl RealDisk {
         Ok(RealDisk { dir: path.into(), writable: true })
     }
 
-    /// Opens an existing data directory that must not be changed: for the inspection of a stopped node.
+    /// Opens an existing directory for reading only.
     ///
     /// # Errors
     /// [`LogError::Io`] if there is no such directory.
@@ -58,7 +57,7 @@ impl RealDisk {
         match path.file_name().and_then(|name| name.to_str()) {
             Some(name) => Ok((disk, name.to_owned())),
             None => {
-                let error = io::Error::new(io::ErrorKind::InvalidInput, "this is no file name in UTF-8");
+                let error = io::Error::new(io::ErrorKind::InvalidInput, "the file name is not valid UTF-8");
                 Err(LogError::io("cannot read", &path.to_string_lossy(), error))
             }
         }
@@ -194,7 +193,6 @@ fn write_zeros(file: &File, len: u64) -> io::Result<()> {
     Ok(())
 }
 
-/// The size of the buffer of zeros that `write_zeros` uses to preallocate a file, in bytes.
 const ZEROS_BYTES: usize = 1 << 20;
 
 #[cfg(test)]

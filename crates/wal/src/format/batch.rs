@@ -1,5 +1,4 @@
-//! A batch: the records that the log writes to the disk together. It begins with a start record, holds entries and hard state, and ends with a footer
-//! in a sector of its own.
+//! Batches: the records that are written and synced together.
 //!
 //! ```text
 //!  sector            sector                              sector                sector
@@ -8,15 +7,9 @@
 //!  └───────┴───────┴───────┴─────────┴─ ─ ─ ─ ─ ─ ─ ─ ─ ─┴─────────────────────┘
 //! ```
 //!
-//! The start record and the footer both hold:
-//! - the batch number;
-//! - the position up to which the log was durable when the batch was written;
-//! - the number of records and their total length.
+//! The start record and the footer both contain the batch's number and length, and the position up to which the log was durable when it was written. Either one is enough to find the next batch.
 //!
-//! The footer also holds:
-//! - the offset of the start record;
-//! - the number of sectors of the batch that were written with only zeros;
-//! - a copy of the term, the vote and the entry ids. So these values are known even if the other records are damaged later.
+//! The footer has a sector of its own, and repeats the hard state and the ids of the entries. Recovery can therefore tell exactly what a damaged batch contained.
 
 use bytes::{Buf, BufMut, BytesMut};
 use quorate_raft::entry::{Entry, HardState, Payload};
@@ -128,7 +121,6 @@ pub(crate) struct Encoder {
 }
 
 impl Encoder {
-    /// An encoder with an empty buffer.
     pub(crate) fn new(group: GroupId, seed: Seed) -> Encoder {
         let nowhere = Position { segment: 0, offset: 0 };
         Encoder {
@@ -159,7 +151,7 @@ impl Encoder {
         number: u64,
         hard_state: HardState,
     ) {
-        assert!(offset.is_multiple_of(SECTOR as u64), "a batch starts with a sector");
+        assert!(offset.is_multiple_of(SECTOR as u64), "a batch starts at a sector boundary");
         if self.out.capacity() > BUFFER_KEPT_BYTES {
             self.out = BytesMut::new();
         }
@@ -230,10 +222,10 @@ impl Encoder {
         self.records += 1;
     }
 
-    /// Fills in the first record of the last batch, and appends the footer of that batch. After this call, the buffer is ready to be written to disk.
+    /// Completes the batch, after which [`Encoder::bytes`] can be written.
     pub(crate) fn finish(&mut self) {
         self.close_batch();
-        assert!(self.out.len().is_multiple_of(SECTOR), "a batch ends with a sector");
+        assert!(self.out.len().is_multiple_of(SECTOR), "a batch ends at a sector boundary");
     }
 
     /// The encoded batches, ready to be written to the segment.
@@ -260,8 +252,7 @@ impl Encoder {
     }
 
     fn close_batch(&mut self) {
-        let records_len =
-            u32::try_from(self.out.len() - self.start).expect("a turn's bytes are bounded far below 4 GiB");
+        let records_len = u32::try_from(self.out.len() - self.start).expect("a batch is shorter than 4 GiB");
         let batch =
             BatchHeader { number: self.number, durable: self.durable, records_len, records: self.records };
         let start_offset = self.base + self.start as u64;
@@ -306,7 +297,7 @@ fn put_hard_state(out: &mut BytesMut, hard_state: HardState) {
     hard_state.to_words().into_iter().for_each(|number| out.put_u64_le(number));
 }
 
-/// Decodes a hard state from a body of at least [`HARD_STATE_LEN`] bytes. `None` if a number is out of its bounds.
+/// Decodes a hard state from at least [`HARD_STATE_LEN`] bytes. `None` if a field is out of range.
 pub(crate) fn take_hard_state(body: &mut impl Buf) -> Option<HardState> {
     HardState::from_words([body.get_u64_le(), body.get_u64_le()])
 }

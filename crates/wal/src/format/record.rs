@@ -1,4 +1,4 @@
-//! A record: the checksummed frame around each item in a segment file, such as an entry or a hard state.
+//! Records: the checksummed frames around the entries and hard states in a segment.
 //!
 //! ```text
 //!  0         4        8      9      12      16     24      32             40          48
@@ -6,10 +6,10 @@
 //!  │ CRC-32C │ length │ kind │ zero │ group │ term │ index │ timestamp ms │ uptime ms │ body │ zeros │
 //!  └─────────┴────────┴──────┴──────┴───────┴──────┴───────┴──────────────┴───────────┴──────┴───────┘
 //! ```
-//! Numbers are little-endian. The length counts header and body; zeros pad the record to a multiple of 8 bytes. A
-//! length of zero means that the rest of the sector is empty. The checksum covers the bytes from byte 4 to the end of
-//! the body, and also the cluster id, the segment number and the offset, which are not stored. So a record that the
-//! disk wrote to a wrong place, or that an older file left there, fails its check.
+//!
+//! Integers are little-endian. The length covers header and body, and records are padded to a multiple of 8 bytes. A zero length means that the rest of the sector is empty.
+//!
+//! The checksum covers everything after itself, and is seeded with the cluster id, segment number and offset. A record that was written to the wrong place, or left behind by an older file, therefore fails its checksum.
 
 use bytes::{Buf, BufMut, BytesMut};
 use quorate_raft::types::{ClusterId, GroupId};
@@ -136,7 +136,7 @@ pub(crate) fn push(
     body: impl FnOnce(&mut BytesMut),
 ) {
     let at = out.len();
-    assert!((base + at as u64).is_multiple_of(ALIGN as u64), "records stand at multiples of 8");
+    assert!((base + at as u64).is_multiple_of(ALIGN as u64), "records are 8-byte aligned");
     out.put_bytes(0, HEADER_LEN);
     body(out);
     put_header(&mut out[at..], seed, base + at as u64, header);
@@ -145,7 +145,7 @@ pub(crate) fn push(
 
 /// Writes the header of a record whose body is already in place, in `record[HEADER_LEN..]`.
 pub(crate) fn put_header(record: &mut [u8], seed: Seed, offset: u64, header: RecordHeader) {
-    let len = u32::try_from(record.len()).expect("the writer checked that entries are far below 4 GiB");
+    let len = u32::try_from(record.len()).expect("a record is shorter than 4 GiB");
     record[4..8].copy_from_slice(&len.to_le_bytes());
     record[8..12].copy_from_slice(&[header.kind as u8, 0, 0, 0]);
     record[12..16].copy_from_slice(&header.group.0.to_le_bytes());
@@ -157,30 +157,29 @@ pub(crate) fn put_header(record: &mut [u8], seed: Seed, offset: u64, header: Rec
     record[0..4].copy_from_slice(&checksum.to_le_bytes());
 }
 
-/// Decodes the record at `at` in `bytes`. `base` is the offset in the file at which `bytes` begins. No content of
-/// `bytes` causes a panic.
+/// Decodes the record at `at` in `bytes`, which start at file offset `base`. Never panics, whatever the bytes are.
 pub(crate) fn decode(bytes: &[u8], at: usize, seed: Seed, base: u64) -> Decoded {
     let Some(rest) = bytes.get(at..) else { return Decoded::Incomplete(8) };
     let Some(mut start) = rest.get(..8) else { return Decoded::Incomplete(8) };
     let checksum = start.get_u32_le();
     let len = start.get_u32_le() as usize;
     if len == 0 {
-        return if checksum == 0 { Decoded::Nothing } else { Decoded::Invalid("a record without a length") };
+        return if checksum == 0 { Decoded::Nothing } else { Decoded::Invalid("record has zero length") };
     }
     if len < HEADER_LEN {
-        return Decoded::Invalid("a record shorter than its header");
+        return Decoded::Invalid("record is shorter than its header");
     }
     let Some(record) = rest.get(..len.next_multiple_of(ALIGN)) else {
         return Decoded::Incomplete(len.next_multiple_of(ALIGN));
     };
     if seed.checksum(base + at as u64, &record[4..len]) != checksum {
-        return Decoded::Invalid("the checksum does not match the bytes at this place");
+        return Decoded::Invalid("record checksum mismatch");
     }
     if record[len..].iter().any(|byte| *byte != 0) {
-        return Decoded::Invalid("the padding after a record is not zero");
+        return Decoded::Invalid("record padding is not zero");
     }
     let Some(kind) = RecordKind::of(record[8]) else {
-        return Decoded::Invalid("a record of an unknown kind");
+        return Decoded::Invalid("unknown record kind");
     };
     let mut fields = &record[12..HEADER_LEN];
     let header = RecordHeader {

@@ -1,4 +1,4 @@
-//! One segment file: its name, its header sector, and how a new segment is created. `log/preallocate.rs` prepares its file.
+//! Segment files: their names, their header sector, and their atomic creation.
 //!
 //! ```text
 //!  0       8         12      16        32        40       48                           72      80           96      508   512
@@ -93,16 +93,12 @@ impl SegmentHeader {
         let (mut fields, mut checksum) = (&sector[..CHECKED], &sector[CHECKED..]);
         let whole = checksum.get_u32_le() == crc32c::crc32c(fields);
         if fields[..8] != *MAGIC {
-            return Err(LogError::corrupt(
-                file,
-                0,
-                "the file is not a segment of the log: its first bytes are wrong",
-            ));
+            return Err(LogError::corrupt(file, 0, "not a log segment (bad magic number)"));
         }
         fields.advance(8);
         let found = fields.get_u32_le();
         if !whole {
-            return Err(LogError::corrupt(file, 0, "the checksum of the segment's header does not match"));
+            return Err(LogError::corrupt(file, 0, "segment header checksum mismatch"));
         }
         if found > FORMAT_VERSION {
             return Err(LogError::NewerFormat { file: file.to_owned(), found, max: FORMAT_VERSION });
@@ -119,29 +115,28 @@ impl SegmentHeader {
             previous: EntryId::new(fields.get_u64_le(), fields.get_u64_le()),
             batch: fields.get_u64_le(),
             hard_state: HardState::from_words([fields.get_u64_le(), fields.get_u64_le()])
-                .ok_or_else(|| LogError::corrupt(file, 0, "a term or a vote is out of range"))?,
+                .ok_or_else(|| LogError::corrupt(file, 0, "term or vote is out of range"))?,
         })
     }
 }
 
-/// Creates a segment, from the spare file if there is one. The header is written and synced under a temporary name, then
-/// the file is renamed, then the directory is synced. So a file with the name of a segment always has a valid header, and a
-/// crash in between leaves a temporary file that the next start removes.
+/// Creates a segment, using the preallocated file if there is one.
+///
+/// The header is synced under a temporary name before the file is renamed, so a segment always has a valid header. A crash leaves at most a temporary file, which recovery removes.
 ///
 /// # Errors
-/// [`LogError::Full`] if the disk has no space for the file: then the temporary file is removed. Every other error is
-/// fatal.
+/// [`LogError::Full`] if there is no space, in which case nothing is left behind. Any other error is fatal.
 pub(crate) fn create<D: Disk>(
     disk: &D,
     header: &SegmentHeader,
     preallocated: Option<PreallocatedSegment<D::File>>,
 ) -> Result<D::File, LogError> {
     assert!(header.len.is_multiple_of(SECTOR as u64), "a segment is made of whole sectors");
-    assert!(header.len > SECTOR as u64, "a segment has room for more than its header");
+    assert!(header.len > SECTOR as u64, "a segment is longer than its header");
     let name = segment_name(header.segment);
     let (file, tmp_name) = match preallocated {
         Some(preallocated) => {
-            assert!(preallocated.len == header.len, "a spare file has the length of the segment");
+            assert!(preallocated.len == header.len, "the preallocated file has the segment's length");
             (preallocated.file, PREALLOCATED_FILE.to_owned())
         }
         None => {
@@ -149,7 +144,7 @@ pub(crate) fn create<D: Disk>(
             (reserve(disk, &tmp_name, header.len)?, tmp_name)
         }
     };
-    let failed = |error| LogError::io("cannot make", &tmp_name, error);
+    let failed = |error| LogError::io("cannot create", &tmp_name, error);
     disk.write_at(&file, &header.encode(), 0).map_err(failed)?;
     disk.sync(&file).map_err(failed)?;
     disk.rename(&tmp_name, &name).map_err(failed)?;
@@ -160,14 +155,14 @@ pub(crate) fn create<D: Disk>(
 /// Creates a temporary file of `len` bytes with reserved space. An older file with this name is removed.
 pub(crate) fn reserve<D: Disk>(disk: &D, name: &str, len: u64) -> Result<D::File, LogError> {
     let segment = name.trim_end_matches(TMP_SUFFIX);
-    let failed = |error| LogError::io("cannot make", name, error);
+    let failed = |error| LogError::io("cannot create", name, error);
     match disk.remove(name) {
         Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(failed(error)),
         Ok(()) | Err(_) => {}
     }
     let file = disk.create(name).map_err(|error| full_or(segment, len, error, failed))?;
     if let Err(error) = disk.allocate(&file, len) {
-        // Frees the space that was allocated. If this fails, the next start removes the file.
+        // Frees the space that was allocated. If this fails, the next startup removes the file.
         let _ = disk.remove(name);
         return Err(full_or(segment, len, error, failed));
     }
@@ -212,7 +207,7 @@ pub(crate) const MAX_SEGMENT_BYTES: usize = 1 << 30;
 pub(crate) const SEGMENT_DIR: &str = "wal";
 /// The file name suffix of a temporary file that is still being written.
 pub(crate) const TMP_SUFFIX: &str = ".tmp";
-/// The format version of segments and small files: this program writes it, and reads no newer one.
+/// The format version of segments and small files: this binary writes it, and reads no newer one.
 pub(crate) const FORMAT_VERSION: u32 = 0;
 const SUFFIX: &str = ".seg";
 const MAGIC: &[u8; 8] = b"QRTELOG\n";

@@ -1,5 +1,4 @@
-//! Small files that are replaced as a whole: written under a temporary name, synced, renamed, and the directory synced.
-//! So a crash leaves the old file or the new one, never a part.
+//! Small metadata files that are replaced atomically: write a temporary file, sync it, rename it, and sync the directory.
 //!
 //! ```text
 //!  0        8         12       16        20
@@ -26,18 +25,18 @@ pub(crate) fn read<D: Disk>(disk: &D, name: &str, magic: [u8; 8]) -> Result<Opti
     };
     let len = disk.len(&file).map_err(failed)?;
     let len = usize::try_from(len).ok().filter(|len| *len <= MAX_SMALL_FILE_BYTES);
-    let Some(len) = len else { return Err(LogError::corrupt(name, 0, "the file is far too long")) };
+    let Some(len) = len else { return Err(LogError::corrupt(name, 0, "file is too long")) };
     let bytes = crate::log::read::read_chunk(disk, &file, 0, len).map_err(failed)?;
     let mut fields = &bytes[..];
     if bytes.len() < HEADER_LEN || !bytes.starts_with(&magic) {
-        return Err(LogError::corrupt(name, 0, "the first bytes of the file are wrong"));
+        return Err(LogError::corrupt(name, 0, "bad magic number"));
     }
     fields.advance(magic.len());
     let found = fields.get_u32_le();
     let body_len = fields.get_u32_le() as usize;
     let checksum = fields.get_u32_le();
     if fields.len() != body_len || checksum_of(&bytes[..HEADER_LEN - 4], fields) != checksum {
-        return Err(LogError::corrupt(name, 0, "the checksum of the file does not match"));
+        return Err(LogError::corrupt(name, 0, "checksum mismatch"));
     }
     // Check the version after the checksum, so that a damaged version number is reported as damage and not as a newer format.
     if found > FORMAT_VERSION {
@@ -51,12 +50,12 @@ pub(crate) fn read<D: Disk>(disk: &D, name: &str, magic: [u8; 8]) -> Result<Opti
 /// # Errors
 /// [`LogError::Full`] if the disk has no space: the old file is unchanged. [`LogError::Io`].
 pub(crate) fn replace<D: Disk>(disk: &D, name: &str, magic: [u8; 8], body: &[u8]) -> Result<(), LogError> {
-    assert!(body.len() <= MAX_SMALL_FILE_BYTES - HEADER_LEN, "what is written can be read again");
+    assert!(body.len() <= MAX_SMALL_FILE_BYTES - HEADER_LEN, "the file is within the limit for reading");
     let failed = |error| LogError::io("cannot write", name, error);
     let mut bytes = Vec::with_capacity(HEADER_LEN + body.len());
     bytes.put_slice(&magic);
     bytes.put_u32_le(FORMAT_VERSION);
-    bytes.put_u32_le(u32::try_from(body.len()).expect("a small file is small"));
+    bytes.put_u32_le(u32::try_from(body.len()).expect("the length was checked"));
     bytes.put_u32_le(checksum_of(&bytes, body));
     bytes.put_slice(body);
 

@@ -1,10 +1,6 @@
-//! Compaction: removes the segments and the older snapshots that a newer snapshot makes unnecessary. Install: starts
-//! the log again after a snapshot from a peer.
+//! Compaction, and the installation of snapshots from peers.
 //!
-//! Safety depends on the order of the writes. The snapshot is durable before anything that it covers is removed. The
-//! file LOG names the new first segment before the old ones are removed; if a crash leaves some of them, the next
-//! start removes them. So there is a durable snapshot at every moment, and the log that LOG names begins at or before
-//! the end of the snapshot.
+//! Crash safety comes from the order of operations. A snapshot is durable before anything that it covers is removed, and `LOG` names the new first segment before the old ones are deleted. There is thus never a gap between the snapshot and the log, and recovery deletes any leftovers.
 
 use quorate_raft::entry::HardState;
 use quorate_raft::snapshot::SnapshotMeta;
@@ -24,13 +20,12 @@ use crate::snapshot::file::file_name;
 use crate::snapshot::incoming;
 
 impl<D: Disk> Log<D> {
-    /// Removes the segments that hold only entries up to `through`, and all snapshots except the newest one and those
-    /// in `keep`. Returns the entry before the first one that the log still holds. Only whole segments are removed,
-    /// so this entry may be older than `through`.
+    /// Deletes the segments that contain only entries up to `through`, and all snapshots except the newest and those in `keep`.
+    ///
+    /// Returns the new [`base`](Log::base). Only whole segments are deleted, so it may be lower than `through`.
     ///
     /// # Errors
-    /// [`LogError::Full`] if the disk has no space for the new file LOG: no segment was removed, and the caller may
-    /// retry. [`LogError::Io`]: every later call fails with [`LogError::Poisoned`].
+    /// [`LogError::Full`] if `LOG` cannot be replaced; no segment was deleted, and the call can be retried. [`LogError::Io`] poisons the log.
     ///
     /// # Panics
     /// If no snapshot covers `through`.
@@ -47,9 +42,9 @@ impl<D: Disk> Log<D> {
         let newest = snapshots.pop().map(|(last, _)| last);
         assert!(
             newest.is_some_and(|newest| newest.index >= through),
-            "the log is cut behind a snapshot only"
+            "a snapshot covers the compacted entries"
         );
-        // Snapshots are removed first: on a full disk that makes space for the file LOG.
+        // Snapshots are removed first: on a full disk that makes space for `LOG`.
         for (last, origin) in snapshots {
             if Some(last) != newest && !keep.contains(&last) {
                 let name = file_name(last, origin);
@@ -61,8 +56,8 @@ impl<D: Disk> Log<D> {
             let first_segment = self.summaries[place].segment;
             let LogOptions { cluster, group, .. } = self.options;
             Manifest { cluster, group, first_segment, base }.write(self.dir.disk())?;
-            for mark in self.summaries.drain(..place) {
-                let name = segment_name(mark.segment);
+            for summary in self.summaries.drain(..place) {
+                let name = segment_name(summary.segment);
                 let removed = self.dir.disk().remove(&name);
                 removed.map_err(|error| LogError::io("cannot remove", &name, error))?;
             }
@@ -71,7 +66,7 @@ impl<D: Disk> Log<D> {
         if let Some(newest) = newest {
             snapshot_selection::remove_quarantined(self.dir.disk(), newest)?;
         }
-        assert!(self.index.base().index <= self.index.last().index, "the log ends where it begins, or later");
+        assert!(self.index.base().index <= self.index.last().index, "the last entry is not before the base");
         Ok(self.index.base())
     }
 
@@ -82,9 +77,9 @@ impl<D: Disk> Log<D> {
     /// entry at or below the index of the new base.
     fn first_to_keep(&self, through: Index) -> Option<(usize, EntryId)> {
         let mut lowest = None;
-        for (place, mark) in self.summaries.iter().enumerate().skip(1).rev() {
-            lowest = [lowest, mark.lowest].into_iter().flatten().min();
-            let base = mark.previous;
+        for (place, summary) in self.summaries.iter().enumerate().skip(1).rev() {
+            lowest = [lowest, summary.lowest].into_iter().flatten().min();
+            let base = summary.previous;
             let is_present =
                 base.index >= self.index.base().index && self.index.term_at(base.index) == base.term;
             if base.index <= through && is_present && lowest.is_none_or(|lowest| lowest > base.index) {
@@ -94,31 +89,28 @@ impl<D: Disk> Log<D> {
         None
     }
 
-    /// Installs a snapshot from a peer, and returns whether the log holds the snapshot's last entry. If so, the log keeps the
-    /// later entries, because this node has acknowledged them, and drops the earlier ones, damaged or not. If not, all entries
-    /// are removed, and an empty log with `hard_state` begins in a new segment.
+    /// Installs a snapshot from a peer, and returns whether the log holds the snapshot's last entry. If so, the log keeps the later entries, because this node has acknowledged them, and drops the earlier ones, damaged or not. If not, all entries are removed, and an empty log with `hard_state` begins in a new segment.
     ///
-    /// If the disk has no space for the new segment, the old log stays in use: it still has space for term and vote.
-    /// A repeated attempt, or the next start, completes the install.
+    /// If the disk has no space for the new segment, the old log stays in use: it still has space for term and vote. A repeated attempt, or the next startup, completes the install.
     pub(crate) fn install(&mut self, meta: &SnapshotMeta, hard_state: HardState) -> Result<bool, LogError> {
         assert!(hard_state.term >= meta.last.term, "the term of a node is at least that of its last entry");
         incoming::adopt(self.dir.disk(), meta)?;
         let within = (self.index.base().index..=self.index.last().index).contains(&meta.last.index);
         if within && self.index.term_at(meta.last.index) == meta.last.term {
             self.index.compact(meta.last);
-            assert!(self.base() == meta.last, "the log goes on behind the snapshot");
+            assert!(self.base() == meta.last, "the log continues after the snapshot");
             return Ok(true);
         }
         let reset =
             LogReset { base: meta.last, segment: self.end.segment + 1, batch: self.next_batch, hard_state };
         let begun = reset_log(self.dir.disk(), &self.options, reset);
         if matches!(begun, Err(LogError::Full { .. })) {
-            // Remove the new segment of the failed install. That is safe, because the file LOG does not refer to it yet.
+            // Remove the new segment of the failed install. That is safe, because `LOG` does not refer to it yet.
             let _ = self.dir.disk().remove(&segment_name(reset.segment));
         }
         let (file, len) = begun?;
-        for mark in self.summaries.drain(..) {
-            let name = segment_name(mark.segment);
+        for summary in self.summaries.drain(..) {
+            let name = segment_name(summary.segment);
             self.dir.disk().remove(&name).map_err(|error| LogError::io("cannot remove", &name, error))?;
         }
         self.file = file;
@@ -134,7 +126,7 @@ impl<D: Disk> Log<D> {
             lowest: None,
         });
         self.written_bytes += SECTOR as u64;
-        assert!(self.last() == meta.last, "log and snapshot meet");
+        assert!(self.last() == meta.last, "there is no gap between snapshot and log");
         Ok(false)
     }
 }

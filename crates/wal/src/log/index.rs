@@ -1,4 +1,4 @@
-//! The in-memory index of the log: the file position of an entry about every 16 KiB, and the first entry of each term.
+//! A sparse in-memory index from log index to file position.
 
 use std::collections::BTreeSet;
 
@@ -6,19 +6,17 @@ use quorate_raft::types::{EntryId, Index, Term};
 
 use crate::format::segment::Position;
 
-/// An in-memory lookup table that finds the term and the file position of a log entry. It grows by 32 bytes for each truncation and for each 16 KiB
-/// of log (2 MiB per GiB).
+/// Maps entries to their terms and file positions. It takes 32 bytes per 16 KiB of log (2 MiB per GiB) and per truncation.
 #[derive(Clone, Debug)]
 pub(crate) struct LogIndex {
     /// Ranges of entries with their file positions. Invariant: consecutive from `base.index + 1` to `last.index`, none empty.
     extents: Vec<Extent>,
-    /// The first entry of each term. Invariant: terms and indices rise strictly.
+    /// The first entry of each term. Invariant: terms and indices strictly increase.
     term_starts: Vec<EntryId>,
     base: EntryId,
     last: EntryId,
-    /// Whether the next appended entry must begin a new `Extent` (a contiguous range of entries in a file). True if truncated entries or damaged
-    /// bytes follow the last entry in the file.
-    broken: bool,
+    /// Whether the next entry must start a new extent, because truncated entries or damaged bytes precede it in the file.
+    needs_new_extent: bool,
     /// The entries whose ids are known and whose bytes are lost. Invariant: each is above `base` and at most `last`,
     /// and has its own `Extent`, whose file position is unused.
     damaged: BTreeSet<Index>,
@@ -31,7 +29,7 @@ pub(crate) struct Extent {
     pub(crate) first: Index,
     pub(crate) last: Index,
     /// The segment and the offset of the first entry of this `Extent`.
-    pub(crate) place: Position,
+    pub(crate) position: Position,
 }
 
 impl LogIndex {
@@ -42,7 +40,7 @@ impl LogIndex {
             term_starts: Vec::new(),
             base,
             last: base,
-            broken: true,
+            needs_new_extent: true,
             damaged: BTreeSet::new(),
         }
     }
@@ -66,34 +64,34 @@ impl LogIndex {
     /// lower than that of the previous entry. `None` if it can be appended.
     pub(crate) fn append_error(&self, id: EntryId) -> Option<&'static str> {
         if id.index <= self.base.index {
-            return Some("an entry at or below the base of the log");
+            return Some("entry is at or before the start of the log");
         }
         if id.index > self.last.index.next() {
-            return Some("an entry that leaves a gap after the log");
+            return Some("entry leaves a gap in the log");
         }
-        (self.term_at(id.index.prev()) > id.term).then_some("an entry of a lower term than the one before")
+        (self.term_at(id.index.prev()) > id.term).then_some("entry has a lower term than its predecessor")
     }
 
-    /// Adds an entry whose record is at `place`. Entries with this index or a higher one are truncated.
+    /// Adds an entry whose record is at `position`. Entries with this index or a higher one are truncated.
     ///
     /// # Panics
     /// If [`LogIndex::append_error`] gives a reason.
-    pub(crate) fn append(&mut self, id: EntryId, place: Position) {
-        assert!(self.append_error(id).is_none(), "the log is consecutive and its terms never fall");
+    pub(crate) fn append(&mut self, id: EntryId, position: Position) {
+        assert!(self.append_error(id).is_none(), "entries are consecutive and their terms never decrease");
         if id.index <= self.last.index {
             self.truncate(id.index);
         }
         match self.extents.last_mut() {
             Some(extent)
-                if !self.broken
-                    && extent.place.segment == place.segment
-                    && place.offset - extent.place.offset < EXTENT_BYTES =>
+                if !self.needs_new_extent
+                    && extent.position.segment == position.segment
+                    && position.offset - extent.position.offset < EXTENT_BYTES =>
             {
                 extent.last = id.index;
             }
-            Some(_) | None => self.extents.push(Extent { first: id.index, last: id.index, place }),
+            Some(_) | None => self.extents.push(Extent { first: id.index, last: id.index, position }),
         }
-        self.broken = false;
+        self.needs_new_extent = false;
         if self.term_starts.last().is_none_or(|start| start.term < id.term) {
             self.term_starts.push(id);
         }
@@ -105,21 +103,21 @@ impl LogIndex {
     }
 
     /// Adds an entry of which only the id is known. It counts as part of the log, but it cannot be read.
-    pub(crate) fn append_damaged(&mut self, id: EntryId, place: Position) {
-        self.broken = true;
-        self.append(id, place);
-        self.broken = true;
+    pub(crate) fn append_damaged(&mut self, id: EntryId, position: Position) {
+        self.needs_new_extent = true;
+        self.append(id, position);
+        self.needs_new_extent = true;
         self.damaged.insert(id.index);
     }
 
     /// Notes that damaged bytes follow the last entry in the file. The next entry then gets its own file position, so that reads skip the damage.
     pub(crate) fn interrupt(&mut self) {
-        self.broken = true;
+        self.needs_new_extent = true;
     }
 
-    /// Records that a new copy of the entry `id` is at `place`. If the entry was damaged, reads use the copy from now
+    /// Records that a new copy of the entry `id` is at `position`. If the entry was damaged, reads use the copy from now
     /// on. Returns false if the log holds no such entry.
-    pub(crate) fn repair(&mut self, id: EntryId, place: Position) -> bool {
+    pub(crate) fn repair(&mut self, id: EntryId, position: Position) -> bool {
         let is_present =
             id.index > self.base.index && id.index <= self.last.index && self.term_at(id.index) == id.term;
         if is_present && self.damaged.remove(&id.index) {
@@ -129,7 +127,7 @@ impl LogIndex {
                 extent.first == id.index && extent.last == id.index,
                 "a damaged entry has its own extent"
             );
-            extent.place = place;
+            extent.position = position;
         }
         is_present
     }
@@ -139,11 +137,10 @@ impl LogIndex {
         self.damaged.iter().map(|index| EntryId { term: self.term_at(*index), index: *index })
     }
 
-    /// Returns the extents (contiguous ranges of entries in a file) that hold the entries `from..=through`. Stops after `max_len` extents, or before
-    /// the first damaged entry. The result is empty if the entry `from` is not in the log or is damaged.
+    /// The extents that contain `from..=through`, stopping after `max_len` extents or before the first damaged entry. Empty if `from` is damaged or not in the log.
     pub(crate) fn extents(&self, from: Index, through: Index, max_len: usize) -> Vec<Extent> {
-        let hole = self.damaged.range(from..).next();
-        let through = hole.map_or(through, |hole| through.min(hole.prev()));
+        let damaged = self.damaged.range(from..).next();
+        let through = damaged.map_or(through, |damaged| through.min(damaged.prev()));
         if from <= self.base.index || from > self.last.index || through < from {
             return Vec::new();
         }
@@ -165,7 +162,7 @@ impl LogIndex {
         if let Some(extent) = self.extents.last_mut() {
             extent.last = from.prev();
         }
-        self.broken = true;
+        self.needs_new_extent = true;
         self.damaged.split_off(&from);
         self.last = EntryId { term: self.term_at(from.prev()), index: from.prev() };
         while self.term_starts.last().is_some_and(|start| start.index >= from) {
@@ -173,13 +170,13 @@ impl LogIndex {
         }
     }
 
-    /// Removes all entries up to and including `base`. An `Extent` (range of entries) is kept whole if it also holds entries after `base`.
+    /// Removes the entries up to `base`. An extent that straddles `base` is kept whole.
     pub(crate) fn compact(&mut self, base: EntryId) {
         assert!(
             base.index >= self.base.index && base.index <= self.last.index,
-            "only what is there is compacted"
+            "the new base is within the log"
         );
-        assert!(self.term_at(base.index) == base.term, "what is compacted stands in the log");
+        assert!(self.term_at(base.index) == base.term, "the new base is an entry of the log");
         self.extents.retain(|extent| extent.last > base.index);
         let after = self.term_starts.partition_point(|start| start.index <= base.index.next());
         let continues = base.index < self.last.index;
@@ -193,7 +190,7 @@ impl LogIndex {
         let first = self.extents.first();
         assert!(
             first.is_none_or(|extent| extent.first <= base.index.next()),
-            "the extents leave no gap behind the base"
+            "the extents start at or before the first entry"
         );
     }
 
@@ -204,6 +201,5 @@ impl LogIndex {
     }
 }
 
-/// The approximate distance in bytes between the file positions that `LogIndex` stores. To find an entry, a read scans at most this many bytes from a
-/// stored position.
+/// The approximate size of an extent, and so the most that a read scans to find an entry.
 const EXTENT_BYTES: u64 = 16 << 10;

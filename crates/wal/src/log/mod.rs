@@ -1,5 +1,6 @@
-//! The writer of the log: it writes and syncs one batch for each turn, starts new segments, and refuses all calls
-//! after a disk failure.
+//! The open log: appending, syncing and segment rotation.
+//!
+//! `index` locates entries, `read` reads them back, `compaction` deletes old segments, and `preallocate` prepares the next one.
 
 pub(crate) mod compaction;
 pub(crate) mod index;
@@ -31,7 +32,7 @@ use crate::recovery::open::{LogOptions, OpenedLog, open};
 /// The parts of a [`Write`] that go to the disk: everything except its messages.
 #[derive(Copy, Clone, Debug)]
 pub struct WriteRequest<'a> {
-    /// The number of the write. Numbers only rise.
+    /// The number of the write. Numbers only increase.
     pub number: WriteNumber,
     /// Term and vote, if they changed.
     pub hard_state: Option<HardState>,
@@ -59,6 +60,35 @@ impl<'a> From<&'a Write> for WriteRequest<'a> {
 }
 
 /// The write-ahead log of one node.
+///
+/// The log is append-only: even a truncation just appends an entry with a lower index. After an I/O error it is *poisoned*, and every further write fails.
+///
+/// # Examples
+///
+/// ```
+/// use quorate_raft::entry::{Entry, Payload};
+/// use quorate_raft::types::{ClusterId, EntryId, Index, WriteNumber};
+/// use quorate_wal::{DataDir, Log, LogOptions, RealDisk, WriteRequest};
+///
+/// let path = tempfile::tempdir()?;
+/// let options = LogOptions { segment_bytes: 1 << 20, ..LogOptions::new(ClusterId([1; 16]), None) };
+/// let open = || Log::open(DataDir::open(RealDisk::open(&path)?)?, options.clone());
+///
+/// let (mut log, _) = open()?;
+/// let payload = Payload::Command("x = 1".into());
+/// let entries = [Entry { id: EntryId::new(1, 1), timestamp_ms: 0, uptime_ms: 0, payload }];
+/// let number = WriteNumber(1);
+/// log.write(&[WriteRequest { number, hard_state: None, install: None, repaired: &[], entries: &entries }])?;
+/// assert_eq!(log.sync()?.number(), number);
+///
+/// // Dropping the log without `close` is like a crash. Synced entries survive it.
+/// drop(log);
+/// let (log, stored) = open()?;
+/// assert_eq!(stored.last, entries[0].id);
+/// let plan = log.plan(Index(1), Index(1), usize::MAX).expect("the entry is in the log");
+/// assert_eq!(plan.read(log.disk())?, entries);
+/// # Ok::<(), Box<dyn std::error::Error>>(())
+/// ```
 #[derive(Debug)]
 pub struct Log<D: Disk> {
     /// Holds the lock of the data directory as long as the log is open.
@@ -154,33 +184,27 @@ impl<D: Disk> Log<D> {
         Ok((log, stored))
     }
 
-    /// Writes all items of `requests` to the log file, normally as one batch in one disk operation. They are durable only after [`Log::sync`].
+    /// Writes `requests`, normally as one batch with one system call. They are not durable until [`Log::sync`] returns.
     ///
     /// # Errors
-    /// [`LogError::Full`] if the disk has no space for an item. The items before it are written; see [`Log::written`]. That item and all later items
-    /// are not written.
-    ///
-    /// After any other error, every later call fails with [`LogError::Poisoned`].
+    /// [`LogError::Full`] if a request does not fit on the disk. The requests before it were written (see [`Log::written`]), and the rest were not. Any other error poisons the log.
     ///
     /// # Panics
-    /// - If the `number` of an item is not higher than that of the previous item.
-    /// - If the entries are not consecutive, or leave a gap after the end of the log.
-    /// - If an entry has a lower term than the entry before it.
-    /// - If the batch does not fit into a segment of 1 GiB.
+    /// If write numbers do not increase, if entries leave a gap or their terms decrease, or if the batch exceeds 1 GiB.
     pub fn write(&mut self, requests: &[WriteRequest<'_>]) -> Result<(), LogError> {
         self.check_healthy()?;
         let mut written = self.written;
-        for content in requests {
-            assert!(content.number > written, "the numbers of writes only ever rise");
-            written = content.number;
+        for request in requests {
+            assert!(request.number > written, "write numbers must increase");
+            written = request.number;
         }
         match self.write_parts(requests) {
             // The disk has no space for all writes together, so retry them one by one. The first ones may still fit, for example
             // a vote, for which each segment reserves space.
             Err(LogError::Full { .. }) if requests.len() > 1 => {
                 let before = self.written;
-                let mut rest = requests.iter().filter(|content| content.number > before);
-                rest.try_for_each(|content| self.write_parts(&[*content]))
+                let mut rest = requests.iter().filter(|request| request.number > before);
+                rest.try_for_each(|request| self.write_parts(&[*request]))
             }
             written => written,
         }
@@ -194,14 +218,14 @@ impl<D: Disk> Log<D> {
     /// Performs the writes in `requests`, in order. If a write installs a snapshot, the earlier writes and the later writes go into separate batches.
     fn write_parts(&mut self, requests: &[WriteRequest<'_>]) -> Result<(), LogError> {
         let mut rest = requests;
-        while let Some(place) = rest.iter().position(|content| content.install.is_some()) {
+        while let Some(place) = rest.iter().position(|request| request.install.is_some()) {
             self.write_batch(&rest[..place])?;
-            let content = rest[place];
-            let meta = content.install.expect("the place of an install was looked for");
-            let mut hard_state = content.hard_state;
+            let request = rest[place];
+            let meta = request.install.expect("`position` found an install");
+            let mut hard_state = request.hard_state;
             if self.installed != Some(meta.last) {
                 self.begin_changes()?;
-                let installed = self.install(meta, content.hard_state.unwrap_or(self.hard_state));
+                let installed = self.install(meta, request.hard_state.unwrap_or(self.hard_state));
                 self.install_pending = matches!(installed, Err(LogError::Full { .. }));
                 self.poisoned = installed.is_err() && !self.install_pending;
                 // If the snapshot replaced the whole log, `install` has already written the hard state into the header of the new segment. Do not
@@ -210,7 +234,7 @@ impl<D: Disk> Log<D> {
                 installed?;
                 self.installed = Some(meta.last);
             }
-            self.write_batch(&[WriteRequest { install: None, hard_state, ..content }])?;
+            self.write_batch(&[WriteRequest { install: None, hard_state, ..request }])?;
             rest = &rest[place + 1..];
         }
         self.write_batch(rest)
@@ -218,8 +242,8 @@ impl<D: Disk> Log<D> {
 
     /// Writes the entries and the hard state of `requests` to the log. The caller handles snapshot installs.
     fn write_batch(&mut self, requests: &[WriteRequest<'_>]) -> Result<(), LogError> {
-        let written = requests.last().map_or(self.written, |content| content.number);
-        if requests.iter().all(|content| content.hard_state.is_none() && !has_entries(content)) {
+        let written = requests.last().map_or(self.written, |request| request.number);
+        if requests.iter().all(|request| request.hard_state.is_none() && !has_entries(request)) {
             self.written = written;
             return Ok(());
         }
@@ -228,24 +252,24 @@ impl<D: Disk> Log<D> {
         if !self.fits(requests) {
             self.rotate()?;
             self.encode(requests);
-            assert!(self.fits(requests), "a fresh segment has room for the batch that it was made for");
+            assert!(self.fits(requests), "a new segment is large enough for its first batch");
         }
         let mut offsets = self.encoder.entry_offsets().iter();
-        for content in requests {
-            self.hard_state = content.hard_state.unwrap_or(self.hard_state);
-            for entry in content.repaired {
-                let offset = *offsets.next().expect("the encoder notes one place for each entry");
+        for request in requests {
+            self.hard_state = request.hard_state.unwrap_or(self.hard_state);
+            for entry in request.repaired {
+                let offset = *offsets.next().expect("the encoder records an offset for each entry");
                 let is_present = self.index.repair(entry.id, Position { segment: self.end.segment, offset });
-                assert!(is_present, "what is repaired stands in the log with exactly this id");
+                assert!(is_present, "a repaired entry is in the log");
             }
-            for (place, entry) in content.entries.iter().enumerate() {
+            for (place, entry) in request.entries.iter().enumerate() {
                 if place > 0 {
                     assert!(
                         entry.id.index == self.index.last().index.next(),
                         "the entries of a write are consecutive"
                     );
                 }
-                let offset = *offsets.next().expect("the encoder notes one place for each entry");
+                let offset = *offsets.next().expect("the encoder records an offset for each entry");
                 self.index.append(entry.id, Position { segment: self.end.segment, offset });
                 self.summaries.back_mut().expect("there is always a last segment").note(entry.id.index);
             }
@@ -262,14 +286,13 @@ impl<D: Disk> Log<D> {
         Ok(())
     }
 
-    /// Makes all writes so far durable. The result holds the number of the last durable write. Only the last segment needs a
-    /// sync, because each segment is synced before the log starts the next one.
+    /// Makes all writes so far durable, and returns the proof that releases their [`Barrier`](quorate_raft::ready::Barrier)s.
     ///
     /// # Errors
-    /// After any error every later call fails with [`LogError::Poisoned`].
+    /// Any error poisons the log.
     pub fn sync(&mut self) -> Result<Durable, LogError> {
         self.check_healthy()?;
-        assert!(self.durable.segment == self.end.segment, "an earlier segment was synced before it was left");
+        assert!(self.durable.segment == self.end.segment, "earlier segments were synced during rotation");
         if self.durable < self.end {
             if let Err(error) = self.dir.disk().sync(&self.file) {
                 self.poisoned = true;
@@ -281,9 +304,9 @@ impl<D: Disk> Log<D> {
         Ok(Durable::attest(self.written))
     }
 
-    /// Tells the caller when to prepare a zeroed file for the next segment ([`PreallocatedSegment::prepare`]), and returns the size of that file. The log asks
-    /// once, when the current segment is half full, and only if batches are small. If no file is ready in time, the log allocates the file
-    /// itself.
+    /// Returns the size of the file to [prepare](PreallocatedSegment::prepare) for the next segment, if now is the time to do so.
+    ///
+    /// That happens once per segment, when it is half full, and only if batches are small. Preallocation is an optimization: if no file is ready in time, the log allocates one itself.
     pub fn preallocation_due(&mut self) -> Option<u64> {
         let batches = self.next_batch - self.first_batch;
         let is_due = self.end.offset >= self.segment_len / 2
@@ -304,16 +327,14 @@ impl<D: Disk> Log<D> {
         self.next_file = preallocated.map_or(NextFile::NoSpace, NextFile::Ready);
     }
 
-    /// Records durably where the log ends, at a clean shutdown. So the next start notices if the disk lost anything
-    /// since, even at the end of the log. A log that is dropped without this call is opened as after a crash.
+    /// Syncs the log and records where it ends, so that the next [`Log::open`] can detect even the loss of the last batch. A log that is simply dropped is recovered as after a crash.
     ///
     /// # Errors
-    /// Those of [`Log::sync`].
+    /// If syncing or writing `CLOSED` fails.
     pub fn close(mut self) -> Result<(), LogError> {
         self.sync()?;
         if self.install_pending {
-            // Do not write the file CLOSED while a snapshot install is incomplete. The next start completes the install, and the
-            // recorded end of the log would then be wrong.
+            // The next startup completes the install, which would contradict the recorded end.
             return Ok(());
         }
         let LogOptions { cluster, group, .. } = self.options;
@@ -329,7 +350,7 @@ impl<D: Disk> Log<D> {
         shutdown_record.write(self.dir.disk())
     }
 
-    /// The non-fatal damage that was found when the log was opened, one line for each finding.
+    /// Descriptions of the non-fatal damage found when the log was opened.
     pub fn warnings(&self) -> &[String] {
         &self.warnings
     }
@@ -369,9 +390,7 @@ impl<D: Disk> Log<D> {
         self.dir.disk()
     }
 
-    /// Called before the first change since the log was opened: removes the file CLOSED, which describes the log as
-    /// it was. The removal is made durable even if the file is gone already, because an earlier start may have
-    /// removed it and crashed before the sync.
+    /// Called before the first change since the log was opened: removes `CLOSED`, which describes the log as it was. The removal is made durable even if the file is gone already, because an earlier start may have removed it and crashed before the sync.
     pub(crate) fn begin_changes(&mut self) -> Result<(), LogError> {
         if !self.changed {
             let removed = closed::remove(self.dir.disk());
@@ -389,14 +408,14 @@ impl<D: Disk> Log<D> {
     fn encode(&mut self, requests: &[WriteRequest<'_>]) {
         let seed = Seed::new(self.options.cluster, self.end.segment);
         self.encoder.begin(seed, self.end.offset, self.durable, self.next_batch, self.hard_state);
-        for content in requests {
-            if let Some(hard_state) = content.hard_state {
+        for request in requests {
+            if let Some(hard_state) = request.hard_state {
                 self.encoder.hard_state(hard_state);
             }
-            for entry in content.repaired {
+            for entry in request.repaired {
                 self.encoder.repaired(entry);
             }
-            for entry in content.entries {
+            for entry in request.entries {
                 self.encoder.entry(entry);
             }
         }
@@ -412,9 +431,9 @@ impl<D: Disk> Log<D> {
         self.end.offset + self.encoder.bytes().len() as u64 + reserve <= self.segment_len
     }
 
-    /// Continues in a new segment that has space for the encoded batch. The order is: sync the old segment, create
-    /// the new one durably, write the seal of the old one durably, write to the new one. So a crash at any point
-    /// leaves a log without a gap, and a start notices if a segment has disappeared.
+    /// Moves to a new segment that is large enough for the encoded batch.
+    ///
+    /// The old segment is synced, the new one is created, and only then is the old one sealed. A crash at any point leaves no gap, and the seal lets recovery notice a missing last segment.
     fn rotate(&mut self) -> Result<(), LogError> {
         let _ = self.sync()?;
         let needed = (SECTOR + self.encoder.bytes().len()) as u64;
@@ -422,7 +441,7 @@ impl<D: Disk> Log<D> {
         if needed + reserve_bytes(len) > len {
             len = needed + reserve_bytes(u64::MAX);
         }
-        assert!(len <= MAX_SEGMENT_BYTES as u64, "no segment is longer than recovery reads");
+        assert!(len <= MAX_SEGMENT_BYTES as u64, "a segment is within the limit for recovery");
         let header = SegmentHeader {
             cluster: self.options.cluster,
             group: self.options.group,
@@ -456,7 +475,7 @@ impl<D: Disk> Log<D> {
     }
 
     fn seal(&self, next_segment: u64) -> std::io::Result<()> {
-        assert!(self.end.offset + SECTOR as u64 <= self.segment_len, "room for the seal is kept free");
+        assert!(self.end.offset + SECTOR as u64 <= self.segment_len, "space for the seal is reserved");
         let seed = Seed::new(self.options.cluster, self.end.segment);
         let sector = seal(seed, self.end.offset, self.options.group, next_segment);
         self.dir.disk().write_at(&self.file, &sector, self.end.offset)?;
@@ -465,8 +484,8 @@ impl<D: Disk> Log<D> {
 }
 
 /// Whether a write holds entries, new or repaired.
-fn has_entries(content: &WriteRequest<'_>) -> bool {
-    !content.entries.is_empty() || !content.repaired.is_empty()
+fn has_entries(request: &WriteRequest<'_>) -> bool {
+    !request.entries.is_empty() || !request.repaired.is_empty()
 }
 
 /// The space that entries leave free at the end of a segment of this length, in bytes: one sector for the seal, and

@@ -1,9 +1,8 @@
-//! The file of the next segment, written with zeros before the log needs it.
+//! Zero-fills the next segment's file ahead of time.
 //!
-//! The first write to a block that was only reserved also changes metadata of the file system, and each `fdatasync` has
-//! to write that as well. With blocks that were written before, a small batch is durable in about half the time.
+//! The first write to a merely allocated block also changes file system metadata, which `fdatasync` must then flush. Syncing a small batch to blocks that were written before takes about half as long.
 //!
-//! The zeros are written only while the file is no segment yet. So they can never overwrite a batch.
+//! The file gets a segment's name only afterwards, so the zeros can never overwrite a batch.
 
 use std::io;
 
@@ -19,12 +18,12 @@ pub struct PreallocatedSegment<F> {
 }
 
 impl<F> PreallocatedSegment<F> {
-    /// Reserves a file of `len` bytes and writes it with zeros, durably. This may take a second, so a node does it on a
-    /// thread of its own. Call it only with a length from [`Log::preallocation_due`](crate::Log::preallocation_due), and pass the
-    /// result to [`Log::set_preallocated`](crate::Log::set_preallocated).
+    /// Allocates a file of `len` bytes, fills it with zeros and syncs it.
+    ///
+    /// This can take a second, so call it on a separate thread. Take `len` from [`Log::preallocation_due`](crate::Log::preallocation_due), and pass the result to [`Log::set_preallocated`](crate::Log::set_preallocated).
     ///
     /// # Errors
-    /// [`LogError::Full`] if the disk has no space for the file: then nothing is left of it. [`LogError::Io`].
+    /// [`LogError::Full`] if there is no space, in which case nothing is left behind; otherwise [`LogError::Io`].
     pub fn prepare<D: Disk<File = F>>(disk: &D, len: u64) -> Result<PreallocatedSegment<F>, LogError> {
         let file = reserve(disk, PREALLOCATED_FILE, len)?;
         if let Err(error) = write_zeros(disk, &file, len) {
@@ -42,7 +41,7 @@ fn write_zeros<D: Disk>(disk: &D, file: &D::File, len: u64) -> io::Result<()> {
     while offset < len {
         let step = usize::try_from(len - offset).map_or(STEP_BYTES, |rest| rest.min(STEP_BYTES));
         disk.write_at(file, &zeros[..step], offset)?;
-        // Sync after each small portion of the file. One large sync at the end would delay the syncs of the log.
+        // One large sync at the end would stall the log's own syncs.
         disk.sync(file)?;
         offset += step as u64;
     }
@@ -74,7 +73,6 @@ impl<F> NextFile<F> {
     }
 }
 
-/// The name of the file that is filled with zeros in advance and then becomes the next log segment.
 pub(crate) const PREALLOCATED_FILE: &str = "wal/next.tmp";
 /// How many zeros are written and synced at once, in bytes.
 const STEP_BYTES: usize = 256 << 10;

@@ -1,5 +1,4 @@
-//! Reads entries back from the log, on another thread than the writer's: for a peer that needs entries older than the
-//! window in memory.
+//! Reads entries that are no longer in memory, without blocking the writer.
 
 use std::sync::Arc;
 
@@ -36,8 +35,8 @@ impl ReadPlan {
         let mut segment: Option<SegmentReader<'_, D>> = None;
         for extent in &self.extents {
             let here = match segment.take() {
-                Some(open) if open.number == extent.place.segment => open,
-                Some(_) | None => SegmentReader::open(disk, self.cluster, extent.place.segment)?,
+                Some(open) if open.number == extent.position.segment => open,
+                Some(_) | None => SegmentReader::open(disk, self.cluster, extent.position.segment)?,
             };
             if !self.read_extent(segment.insert(here), extent, &mut collected)? {
                 break;
@@ -54,23 +53,19 @@ impl ReadPlan {
         collected: &mut Collected,
     ) -> Result<bool, LogError> {
         let last = extent.last.min(self.through);
-        let (mut offset, mut expected) = (extent.place.offset, extent.first);
+        let (mut offset, mut expected) = (extent.position.offset, extent.first);
         while expected <= last {
             let Some(found) = segment.record_at(offset)? else {
                 offset = (offset + 1).next_multiple_of(SECTOR as u64);
                 continue;
             };
-            // A repair record is a new copy of a damaged entry, and always starts its own `Extent` (a range of entries in the file). A repair record
-            // in the middle of the range being read therefore belongs to another range. Skip it.
-            let skips = found.header.kind.is_repair() && offset != extent.place.offset;
+            // A repair record always starts its own extent, so one in the middle belongs to another extent.
+            let skips = found.header.kind.is_repair() && offset != extent.position.offset;
             let entry = entry_of(&found.header, segment.chunk.slice(found.body.clone()));
             let entry = entry.map_err(|reason| segment.corrupt(offset, reason))?;
             if let Some(entry) = entry.filter(|_| !skips) {
                 if entry.id.index != expected {
-                    return Err(segment.corrupt(
-                        offset,
-                        "the entry on the disk differs from the entry that was written here",
-                    ));
+                    return Err(segment.corrupt(offset, "found a different entry than was written here"));
                 }
                 expected = expected.next();
                 if entry.id.index >= self.from && !collected.push(entry, self.max_bytes) {
@@ -136,12 +131,12 @@ impl<'a, D: Disk> SegmentReader<'a, D> {
                         needed = more
                     }
                     Decoded::Incomplete(_) | Decoded::Nothing => {
-                        return Err(self.corrupt(offset, "an entry that was here is gone"));
+                        return Err(self.corrupt(offset, "an entry that was written here is missing"));
                     }
                     Decoded::Invalid(reason) => return Err(self.corrupt(offset, reason)),
                 }
             } else if at == Some(0) {
-                return Err(self.corrupt(offset, "an entry that was here is gone"));
+                return Err(self.corrupt(offset, "an entry that was written here is missing"));
             }
             self.load(offset, needed)?;
             at = Some(0);
@@ -184,13 +179,13 @@ impl Collected {
 pub(crate) fn entry_of(header: &RecordHeader, mut body: Bytes) -> Result<Option<Entry>, String> {
     let payload = match header.kind {
         RecordKind::Noop | RecordKind::RepairedNoop if body.is_empty() => Payload::Noop,
-        RecordKind::Noop | RecordKind::RepairedNoop => return Err("a no-op with a body".to_owned()),
+        RecordKind::Noop | RecordKind::RepairedNoop => return Err("no-op entry has a body".to_owned()),
         RecordKind::Command | RecordKind::RepairedCommand => Payload::Command(body),
         RecordKind::Membership | RecordKind::RepairedMembership => {
             let membership =
-                Membership::decode(&mut body).map_err(|error| format!("a membership: {error}"))?;
+                Membership::decode(&mut body).map_err(|error| format!("invalid membership: {error}"))?;
             if !body.is_empty() {
-                return Err("bytes are left over after a membership".to_owned());
+                return Err("trailing bytes after a membership".to_owned());
             }
             Payload::Membership(Arc::new(membership))
         }

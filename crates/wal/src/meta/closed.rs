@@ -1,7 +1,6 @@
-//! The file CLOSED: where the log ended at a clean shutdown of its node. The file exists only while the node is
-//! stopped. So the next start notices if the disk lost data meanwhile, even at the end of the log.
+//! `CLOSED` records where the log ended at a clean shutdown, and exists only while the node is stopped.
 //!
-//! Two copies are kept in two directories. If both are lost, the log is opened as after a crash.
+//! Without it, recovery cannot tell a lost last batch from one that a crash interrupted. There are two copies in different directories. If both are lost, the log is recovered as after a crash.
 
 use bytes::{Buf, BufMut};
 use quorate_raft::entry::HardState;
@@ -31,7 +30,7 @@ pub(crate) struct ShutdownRecord {
 }
 
 impl ShutdownRecord {
-    /// Writes both copies of the file CLOSED durably, including the list of known peers. The log must be synced before.
+    /// Writes both copies of `CLOSED` durably, including the list of known peers. The log must be synced before.
     pub(crate) fn write<D: Disk>(&self, disk: &D) -> Result<(), LogError> {
         let mut body = self.cluster.0.to_vec();
         body.put_u32_le(self.group.0);
@@ -47,7 +46,7 @@ impl ShutdownRecord {
         ] {
             body.put_u64_le(number);
         }
-        assert!(body.len() == CLOSING_LEN, "the file is written as it is read");
+        assert!(body.len() == CLOSING_LEN, "the encoded length matches the format");
         body.put_slice(&identity::peers_body(disk)?.unwrap_or_default());
         for name in NAMES {
             small_file::replace(disk, name, CLOSED_MAGIC, &body)?;
@@ -55,11 +54,10 @@ impl ShutdownRecord {
         Ok(())
     }
 
-    /// Reads both copies of the file CLOSED. If one is missing or damaged, returns the other with a note about the damage.
+    /// Reads both copies of `CLOSED`. If one is missing or damaged, returns the other with a warning about the damage.
     ///
     /// # Errors
-    /// If the two copies contradict each other, or if the file PEERS lacks a peer that was known when the node was
-    /// stopped.
+    /// If the two copies contradict each other, or if `PEERS` lacks a peer that was known when the node was stopped.
     pub(crate) fn read<D: Disk>(disk: &D) -> Result<Option<(ShutdownRecord, Option<Warning>)>, LogError> {
         let [one, other] = NAMES.map(|name| (name, small_file::read(disk, name, CLOSED_MAGIC)));
         let mut warning = None;
@@ -67,14 +65,14 @@ impl ShutdownRecord {
             ((_, Ok(None)), (_, Ok(None))) => return Ok(None),
             ((name, Ok(Some(body))), (other_name, Ok(Some(same)))) => {
                 if body != same {
-                    let reason = format!("the file contradicts {other_name} about the end of the log");
+                    let reason = format!("disagrees with {other_name} about the end of the log");
                     return Err(LogError::corrupt(name, 0, reason));
                 }
                 (name, body)
             }
             ((name, Ok(Some(body))), (other_name, Ok(None)))
             | ((other_name, Ok(None)), (name, Ok(Some(body)))) => {
-                let reason = format!("the file is missing, but its copy {name} is there");
+                let reason = format!("file is missing, but its copy {name} exists");
                 warning = Some(Warning { file: other_name.to_owned(), offset: 0, reason });
                 (name, body)
             }
@@ -87,7 +85,7 @@ impl ShutdownRecord {
         };
         let mut fields = body.as_slice();
         if fields.len() < CLOSING_LEN {
-            return Err(LogError::corrupt(name, 0, "the file is shorter than it should be"));
+            return Err(LogError::corrupt(name, 0, "file is too short"));
         }
         let mut cluster = ClusterId([0; 16]);
         fields.copy_to_slice(&mut cluster.0);
@@ -99,7 +97,7 @@ impl ShutdownRecord {
             next_batch: fields.get_u64_le(),
             last: EntryId::new(fields.get_u64_le(), fields.get_u64_le()),
             hard_state: take_hard_state(&mut fields)
-                .ok_or_else(|| LogError::corrupt(name, 0, "a term or a vote is out of range"))?,
+                .ok_or_else(|| LogError::corrupt(name, 0, "term or vote is out of range"))?,
         };
         identity::check_peers_not_stale(disk, fields)?;
         Ok(Some((shutdown_record, warning)))
@@ -110,7 +108,7 @@ impl ShutdownRecord {
         if self == found {
             return Ok(());
         }
-        let words = |shutdown_record: &ShutdownRecord| {
+        let describe = |shutdown_record: &ShutdownRecord| {
             format!(
                 "from {} to {} byte {}, batch {}, entry {}, {}, vote {}",
                 segment_name(shutdown_record.first_segment),
@@ -123,15 +121,15 @@ impl ShutdownRecord {
             )
         };
         let reason = format!(
-            "the log reaches {}, but when the node was stopped it reached {}: a file was replaced by another one",
-            words(found),
-            words(self)
+            "the log extends {}, but at shutdown it extended {}; a file was replaced",
+            describe(found),
+            describe(self)
         );
         Err(LogError::corrupt(&segment_name(found.end.segment), found.end.offset, reason))
     }
 }
 
-/// Removes both copies of the file CLOSED durably. Called before the first change of the log.
+/// Removes both copies of `CLOSED` durably. Called before the first change of the log.
 pub(crate) fn remove<D: Disk>(disk: &D) -> Result<(), LogError> {
     for (name, directory) in NAMES.into_iter().zip(["", SEGMENT_DIR]) {
         let failed = |error| LogError::io("cannot remove", name, error);

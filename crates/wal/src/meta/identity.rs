@@ -1,9 +1,9 @@
-//! The identity of a node: the file NODE names the owner of the data directory; the file PEERS holds the number of the
-//! node's starts and its known peers.
+//! Node identity. `NODE` names the owner of the data directory, and `PEERS` records this node's start counter and the peers it has met.
 //!
-//! Every data directory has a random incarnation, which it gets before it belongs to a cluster. Peers remember it, so that a directory that was replaced
-//! cannot come back. A node that starts from an older copy of its directory has forgotten some votes and entries. So every start has a number and a
-//! random value, which the peers remember too.
+//! Together they let peers notice when a node has lost its memory of votes and entries:
+//!
+//! - Each data directory has a random *incarnation*. A new incarnation means that the directory was wiped, and a replaced one can never come back.
+//! - Each process start has a [`StartId`]. An older one means that the directory was restored from a copy.
 
 use std::collections::BTreeMap;
 
@@ -42,7 +42,7 @@ pub struct Identity<D: Disk> {
     returned: BTreeMap<NodeId, u128>,
 }
 
-/// The content of the file NODE.
+/// The content of `NODE`.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct NodeRecord {
     /// The node that owns the directory.
@@ -54,7 +54,7 @@ pub struct NodeRecord {
 }
 
 impl NodeRecord {
-    /// Reads the file NODE; `None` if there is none. Takes no lock.
+    /// Reads `NODE`; `None` if there is none. Takes no lock.
     ///
     /// # Errors
     /// If the file is damaged or cannot be read.
@@ -62,11 +62,11 @@ impl NodeRecord {
         let Some(body) = small_file::read(disk, NODE_FILE, NODE_MAGIC)? else { return Ok(None) };
         let mut body = body.as_slice();
         if body.len() < OWNER_LEN + 16 || !(body.len() - OWNER_LEN).is_multiple_of(16) {
-            return Err(LogError::corrupt(NODE_FILE, 0, "the file has the wrong length for a node identity"));
+            return Err(LogError::corrupt(NODE_FILE, 0, "file has the wrong length"));
         }
         let take_node = |body: &mut &[u8]| {
             NodeId::checked(body.get_u64_le())
-                .ok_or_else(|| LogError::corrupt(NODE_FILE, 0, "the node id is out of range"))
+                .ok_or_else(|| LogError::corrupt(NODE_FILE, 0, "node id is out of range"))
         };
         let mut cluster = ClusterRecord::joined(ClusterId::NIL);
         body.copy_to_slice(&mut cluster.id.0);
@@ -77,7 +77,7 @@ impl NodeRecord {
         Ok(Some(NodeRecord { node, incarnation, cluster: (cluster.id != ClusterId::NIL).then_some(cluster) }))
     }
 
-    /// Reads the file NODE. If the directory is empty, first stores `fresh` (128 random bits) as the incarnation of `node`, without a cluster.
+    /// Reads `NODE`. If the directory is empty, first stores `fresh` (128 random bits) as the incarnation of `node`, without a cluster.
     ///
     /// # Errors
     /// [`LogError::Corrupt`] if the directory holds data but no identity. [`LogError::Full`], [`LogError::Io`].
@@ -107,7 +107,7 @@ impl NodeRecord {
     /// # Panics
     /// If the node has a cluster already.
     pub fn bootstrap<D: Disk>(&self, dir: &DataDir<D>, cluster: &ClusterRecord) -> Result<(), LogError> {
-        assert!(self.cluster.is_none(), "a directory belongs to one cluster for ever");
+        assert!(self.cluster.is_none(), "a directory never changes its cluster");
         write_identity(dir.disk(), self.node, cluster, self.incarnation)
     }
 
@@ -134,15 +134,12 @@ pub struct PeerIdentity {
     pub rolled_back: bool,
 }
 
-/// The content of the file `PEERS`: the id of this node's current run, and the identities of its known peers.
+/// The content of `PEERS`: the id of this node's current run, and the identities of its known peers.
 #[derive(Clone, PartialEq, Eq, Debug)]
 struct PeersFile {
     /// The id of this node's current start (one run of the process): a number and a random value.
     start: StartId,
-    /// Whether a peer may have seen this node's current start number. A restart increases the number only if this flag is set.
-    ///
-    /// Peers recognise an old copy of the data directory by its low start number. If every restart increased the number, repeated restarts of an old
-    /// copy would hide its age.
+    /// Whether a peer may have seen the current start id. A restart increments the counter only then; otherwise repeated restarts of an old copy would hide its age.
     shown: bool,
     /// The incarnation and the newest start of each known peer.
     peers: BTreeMap<NodeId, (u128, StartId)>,
@@ -184,11 +181,11 @@ impl<D: Disk + Clone> Identity<D> {
         let peers_file = match small_file::read(&disk, PEERS_FILE, PEERS_MAGIC)? {
             Some(body) => decode_peers_file(&body, expected)?,
             None => {
-                let reason = "the file is missing: the known incarnations of the peers are lost";
+                let reason = "file is missing, so the incarnations of the peers are unknown";
                 return Err(LogError::corrupt(PEERS_FILE, 0, reason));
             }
         };
-        assert!(!created || incarnation == fresh, "a new store has the incarnation that it was given");
+        assert!(!created || incarnation == fresh, "a new directory has the given incarnation");
         let mut identity =
             Identity { disk, expected, record, incarnation, peers_file, returned: BTreeMap::new() };
         if identity.peers_file.shown {
@@ -206,18 +203,17 @@ impl<D: Disk + Clone> Identity<D> {
         &self.record
     }
 
-    /// The default options for this node's log. Only a founder's log begins with the initial members. Any other node may have had a log before,
-    /// so it starts as behind.
+    /// The default options for this node's log. Only a founder's log begins with the initial members. Any other node may have had a log before, so it starts as rolled back.
     pub fn log_options(&self) -> LogOptions {
         let is_founder = self.record.is_founder(self.expected.node, self.incarnation);
         let bootstrap = is_founder.then(|| Membership::from_voters(self.record.founders.keys().copied()));
         LogOptions { rolled_back: !is_founder, ..LogOptions::new(self.record.id, bootstrap) }
     }
 
-    /// Durably marks the directory as holding a state that differs from the quorum's. No node starts on it any more.
+    /// Durably marks the directory's state as different from the quorum's, so that no node can start from it again.
     ///
     /// # Errors
-    /// [`LogError::Full`], [`LogError::Io`].
+    /// [`LogError::Full`] or [`LogError::Io`].
     pub fn mark_diverged(&self) -> Result<(), LogError> {
         small_file::replace(&self.disk, DIVERGED_FILE, DIVERGED_MAGIC, &[])
     }
@@ -238,11 +234,7 @@ impl<D: Disk + Clone> Identity<D> {
         }
         let number = known.saturating_add(1);
         if number > MAX_NUMBER {
-            return Err(LogError::corrupt(
-                PEERS_FILE,
-                0,
-                "the start counter of this node has reached its maximum",
-            ));
+            return Err(LogError::corrupt(PEERS_FILE, 0, "start counter has reached its maximum"));
         }
         let start = StartId::new(self.incarnation, number, value);
         let peers_file = PeersFile { start, shown: false, ..self.peers_file.clone() };
@@ -268,8 +260,7 @@ impl<D: Disk + Clone> Identity<D> {
 
     /// Decides whether to accept a peer, which may have come back with a new data directory. `dialed` is true if this node opened the connection.
     ///
-    /// A new incarnation is believed only after this node has found it at the peer's address. It replaces the known one only when it is no longer
-    /// behind: until then it has promised nothing, so the old directory may still come back.
+    /// A new incarnation is trusted only after this node has found it at the peer's address. It replaces the known one only when it is no longer rolled back: until then it has promised nothing, so the old directory may still come back.
     ///
     /// # Errors
     /// [`LogError::RetiredIncarnation`] if a later incarnation has replaced this one. Otherwise as [`Identity::remember`].
@@ -297,7 +288,7 @@ impl<D: Disk + Clone> Identity<D> {
         self.update(peers_file)
     }
 
-    /// Stores news about a known peer. A full disk is no reason to refuse the peer, so then the news is kept only in memory.
+    /// Updates a known peer. A full disk is no reason to refuse it, so the update is then kept in memory only.
     fn update(&mut self, peers_file: PeersFile) -> Result<(), LogError> {
         match self.replace(peers_file.clone()) {
             Err(LogError::Full { .. }) => self.peers_file = peers_file,
@@ -306,13 +297,10 @@ impl<D: Disk + Clone> Identity<D> {
         Ok(())
     }
 
-    /// Durably records the incarnation and the `StartId` that a peer sent in a handshake. Also records that the peer now knows
-    /// this node's `StartId`. Writes the file PEERS only if something is new.
+    /// Durably records the incarnation and the `StartId` that a peer sent in a handshake. Also records that the peer now knows this node's `StartId`. Writes `PEERS` only if something is new.
     ///
     /// # Errors
-    /// [`LogError::IncarnationMismatch`] if the peer is known with another incarnation, and [`LogError::StaleStart`] if
-    /// a newer start is known: nothing changes. [`LogError::TooManyPeers`] if [`MAX_PEERS_LEN`] are known.
-    /// [`LogError::Full`], [`LogError::Io`].
+    /// [`LogError::IncarnationMismatch`] if the peer is known with another incarnation, and [`LogError::StaleStart`] if a newer start is known: nothing changes. [`LogError::TooManyPeers`] if [`MAX_PEERS_LEN`] are known. [`LogError::Full`], [`LogError::Io`].
     pub fn remember(&mut self, node: NodeId, incarnation: u128, start: StartId) -> Result<(), LogError> {
         let known = self.peers_file.peers.get(&node).copied();
         match known {
@@ -335,13 +323,13 @@ impl<D: Disk + Clone> Identity<D> {
         } else {
             self.replace(peers_file)?
         }
-        assert!(self.known_incarnation(node) == Some(incarnation), "what was remembered is known");
+        assert!(self.known_incarnation(node) == Some(incarnation), "the peer was recorded");
         Ok(())
     }
 }
 
 impl PeersFile {
-    /// Encodes the body of the file PEERS.
+    /// Encodes the body of `PEERS`.
     fn body(&self, expected: Owner) -> Vec<u8> {
         let mut body = encode_owner(expected);
         body.put_u64_le(self.start.number);
@@ -360,13 +348,12 @@ impl PeersFile {
 }
 
 /// Derives the random part of a `StartId` from 128 random bits.
-#[expect(clippy::cast_possible_truncation, reason = "any 64 of the random bits make a value")]
+#[expect(clippy::cast_possible_truncation, reason = "any 64 of the random bits will do")]
 fn value_of(fresh: u128) -> u64 {
     fresh as u64
 }
 
-/// Durably records the node and the cluster to which a new data directory belongs. Writes the file `PEERS` (with no peers yet) before the file `NODE`,
-/// so a crash cannot leave `NODE` without `PEERS`.
+/// Durably records the node and the cluster to which a new data directory belongs. Writes `PEERS` (with no peers yet) before `NODE`, so a crash cannot leave `NODE` without `PEERS`.
 pub(crate) fn write_identity<D: Disk>(
     disk: &D,
     node: NodeId,
@@ -384,7 +371,7 @@ pub(crate) fn write_identity<D: Disk>(
     NodeRecord { node, incarnation, cluster: Some(cluster.clone()) }.write(disk)
 }
 
-/// The owner of a data directory, as the file NODE says; `None` if the directory belongs to no cluster. Takes no lock.
+/// The owner of a data directory, as `NODE` says; `None` if the directory belongs to no cluster. Takes no lock.
 ///
 /// # Errors
 /// If the file is damaged or cannot be read.
@@ -393,8 +380,7 @@ pub fn owner_of<D: Disk + Clone>(disk: &D) -> Result<Option<Owner>, LogError> {
     Ok(found.and_then(|found| Some(Owner { cluster: found.cluster?.id, node: found.node })))
 }
 
-/// Refuses a directory that has a log or known peers but no file NODE. NODE is written before both, so the identity was
-/// lost. The peers would refuse this node if it created a new identity.
+/// Fails if the directory has a log or known peers but no `NODE`. That file is written first, so it must have been lost.
 fn check_directory_is_new<D: Disk>(disk: &D) -> Result<(), LogError> {
     let names = disk.list("").map_err(|error| LogError::io("cannot list", "the data directory", error))?;
     let segments = disk.list(SEGMENT_DIR).map_err(|error| LogError::io("cannot list", SEGMENT_DIR, error))?;
@@ -403,7 +389,7 @@ fn check_directory_is_new<D: Disk>(disk: &D) -> Result<(), LogError> {
     let left = left.or_else(|| segments.into_iter().next().map(|name| format!("{SEGMENT_DIR}/{name}")));
     let Some(left) = left else { return Ok(()) };
     let reason = format!(
-        "the file is missing, but a log is here ({left}): restore the file, or empty the directory so that the node gets its data from the others"
+        "file is missing, but there is a log ({left}); restore the file, or empty the directory so that the node copies its data from its peers"
     );
     Err(LogError::corrupt(NODE_FILE, 0, reason))
 }
@@ -414,17 +400,16 @@ pub(crate) fn has_known_peers<D: Disk>(disk: &D) -> Result<bool, LogError> {
     Ok(peers_body(disk)?.is_some_and(|peers| !peers.is_empty()))
 }
 
-/// Reads the encoded list of peers from the file `PEERS`; `None` if there is no such file. Does not check the cluster id and the node id in the file.
+/// Reads the encoded list of peers from `PEERS`; `None` if there is no such file. Does not check the cluster id and the node id in the file.
 pub(crate) fn peers_body<D: Disk>(disk: &D) -> Result<Option<Vec<u8>>, LogError> {
     let Some(mut body) = small_file::read(disk, PEERS_FILE, PEERS_MAGIC)? else { return Ok(None) };
     if body.len() < PEERS_HEADER_LEN {
-        return Err(LogError::corrupt(PEERS_FILE, 0, "the file is too short"));
+        return Err(LogError::corrupt(PEERS_FILE, 0, "file is too short"));
     }
     Ok(Some(body.split_off(PEERS_HEADER_LEN)))
 }
 
-/// Fails if the file PEERS is an older copy: if it lacks a peer of `known`, or has a different incarnation or an older
-/// start for that peer.
+/// Fails if `PEERS` is an older copy: if it lacks a peer of `known`, or has a different incarnation or an older start for that peer.
 pub(crate) fn check_peers_not_stale<D: Disk>(disk: &D, known: &[u8]) -> Result<(), LogError> {
     let found = peers_body(disk)?.unwrap_or_default();
     let store = |peer: &[u8]| peer.get(..PEER_ID_LEN).map(<[u8]>::to_vec);
@@ -436,7 +421,7 @@ pub(crate) fn check_peers_not_stale<D: Disk>(disk: &D, known: &[u8]) -> Result<(
     };
     let missing = known.chunks(PEER_LEN).find(|peer| !is_known(peer));
     if missing.is_some() {
-        let reason = "the file lacks peers that were known when the node was stopped: it is an older copy";
+        let reason = "file is an older copy: it lacks peers that were known at shutdown";
         return Err(LogError::corrupt(PEERS_FILE, 0, reason));
     }
     Ok(())
@@ -465,9 +450,9 @@ fn check_owner(file: &str, found: Owner, expected: Owner) -> Result<(), LogError
 }
 
 fn decode_peers_file(mut body: &[u8], expected: Owner) -> Result<PeersFile, LogError> {
-    let out_of_range = || LogError::corrupt(PEERS_FILE, 0, "a number in the file is out of range");
+    let out_of_range = || LogError::corrupt(PEERS_FILE, 0, "a field is out of range");
     if body.len() < PEERS_HEADER_LEN {
-        return Err(LogError::corrupt(PEERS_FILE, 0, "the file is too short"));
+        return Err(LogError::corrupt(PEERS_FILE, 0, "file is too short"));
     }
     let mut cluster = ClusterId::NIL;
     body.copy_to_slice(&mut cluster.0);
@@ -478,11 +463,7 @@ fn decode_peers_file(mut body: &[u8], expected: Owner) -> Result<PeersFile, LogE
     let (mut peers, mut retired) = (BTreeMap::new(), Vec::new());
     for mut peer in body.chunks(PEER_LEN) {
         if peer.len() < PEER_LEN || peers.len() > MAX_PEERS_LEN {
-            return Err(LogError::corrupt(
-                PEERS_FILE,
-                0,
-                "the file has the wrong length for a list of peers",
-            ));
+            return Err(LogError::corrupt(PEERS_FILE, 0, "file has the wrong length"));
         }
         let node = NodeId::checked(peer.get_u64_le()).ok_or_else(out_of_range)?;
         let incarnation = peer.get_u128_le();
@@ -498,7 +479,7 @@ fn take_start(body: &mut &[u8]) -> Option<StartId> {
     (start.number <= MAX_NUMBER).then_some(start)
 }
 
-/// How many peers a node can know during its whole life.
+/// The maximum number of peers that a node can meet during its lifetime.
 pub const MAX_PEERS_LEN: usize = 4096;
 /// How many replaced incarnations of peers a node remembers.
 const MAX_RETIRED_LEN: usize = 256;
@@ -509,7 +490,7 @@ const NODE_MAGIC: [u8; 8] = *b"QRTENOD\n";
 pub(crate) const PEERS_FILE: &str = "PEERS";
 const PEERS_MAGIC: [u8; 8] = *b"QRTEPEE\n";
 const OWNER_LEN: usize = 24;
-/// The length of the fields before the first peer in the file PEERS: cluster id, node id, this node's `StartId`, and the flag `shown`.
+/// The length of the fields before the first peer in `PEERS`: cluster id, node id, this node's `StartId`, and the flag `shown`.
 const PEERS_HEADER_LEN: usize = OWNER_LEN + 16 + 1;
 /// The length of a peer's id and incarnation.
 const PEER_ID_LEN: usize = 24;

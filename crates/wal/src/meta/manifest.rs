@@ -1,4 +1,4 @@
-//! The file LOG, which says that there is a log and where it begins.
+//! `LOG`, the manifest, records that a log exists and where it begins.
 
 use bytes::{Buf, BufMut};
 use quorate_raft::types::{ClusterId, EntryId, GroupId};
@@ -7,8 +7,7 @@ use crate::disk::Disk;
 use crate::error::LogError;
 use crate::format::small_file;
 
-/// The content of the file LOG, which records that a log exists and where it begins. If the segments are lost, this file prevents
-/// a start with an empty log. A node that has forgotten its votes and entries could help to elect a second leader.
+/// The contents of `LOG`. If the segments are lost, this file prevents a start with an empty log, which could help to elect a second leader.
 #[derive(Copy, Clone, PartialEq, Eq, Debug)]
 pub(crate) struct Manifest {
     pub(crate) cluster: ClusterId,
@@ -20,7 +19,7 @@ pub(crate) struct Manifest {
 }
 
 impl Manifest {
-    /// Reads the file LOG, if it exists, and checks that it belongs to this cluster.
+    /// Reads `LOG`, if it exists, and checks that it belongs to this cluster.
     pub(crate) fn read<D: Disk>(
         disk: &D,
         cluster: ClusterId,
@@ -37,12 +36,12 @@ impl Manifest {
         Ok(Some(manifest))
     }
 
-    /// Reads the file LOG without checking to which cluster it belongs.
+    /// Reads `LOG` without checking to which cluster it belongs.
     pub(crate) fn read_any<D: Disk>(disk: &D) -> Result<Option<Manifest>, LogError> {
         let Some(body) = small_file::read(disk, MANIFEST_FILE, MANIFEST_MAGIC)? else { return Ok(None) };
         let mut fields = &body[..];
         if fields.len() != MANIFEST_LEN {
-            return Err(LogError::corrupt(MANIFEST_FILE, 0, "the file has the wrong length"));
+            return Err(LogError::corrupt(MANIFEST_FILE, 0, "file has the wrong length"));
         }
         let mut cluster = ClusterId([0; 16]);
         fields.copy_to_slice(&mut cluster.0);
@@ -60,12 +59,11 @@ impl Manifest {
         body.put_u64_le(self.first_segment);
         body.put_u64_le(self.base.term.0);
         body.put_u64_le(self.base.index.0);
-        assert!(body.len() == MANIFEST_LEN, "the file is written as it is read");
+        assert!(body.len() == MANIFEST_LEN, "the encoded length matches the format");
         small_file::replace(disk, MANIFEST_FILE, MANIFEST_MAGIC, &body)
     }
 }
 
-/// The name of the manifest file, which records that a log exists in the data directory and where the log begins.
 pub(crate) const MANIFEST_FILE: &str = "LOG";
 const MANIFEST_MAGIC: [u8; 8] = *b"QRTEWAL\n";
 const MANIFEST_LEN: usize = 44;

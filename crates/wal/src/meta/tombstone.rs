@@ -1,5 +1,4 @@
-//! The file TOMBSTONE: the cluster of this directory lost its quorum, and a new cluster was made from the remaining
-//! directories. No node starts on this directory any more, because its vote could revive the old cluster beside the new one.
+//! `TOMBSTONE` marks the directory of a cluster that lost its quorum and was replaced. No node may start from it, because its vote could revive the old cluster alongside the new one.
 
 use bytes::{Buf, BufMut};
 use quorate_raft::types::{ClusterId, NodeId};
@@ -8,7 +7,7 @@ use crate::disk::Disk;
 use crate::error::LogError;
 use crate::format::small_file;
 
-/// The content of the file TOMBSTONE: the new cluster that replaces the cluster of this data directory.
+/// Marks a data directory whose cluster was replaced after a lost quorum, and names the replacement.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Tombstone {
     /// The id of the cluster that replaces the old cluster after the loss of its quorum.
@@ -20,7 +19,7 @@ pub struct Tombstone {
 }
 
 impl Tombstone {
-    /// Reads the file `TOMBSTONE`, which names the new cluster that replaced the old one after a loss of quorum. Returns `None` if there is no such file.
+    /// Reads the directory's tombstone, if it has one.
     ///
     /// # Errors
     /// If the file is damaged or cannot be read.
@@ -29,17 +28,17 @@ impl Tombstone {
         let damaged = |reason: &str| LogError::corrupt(TOMBSTONE_FILE, 0, reason);
         let mut fields = &body[..];
         if fields.len() < 24 {
-            return Err(damaged("the file is too short"));
+            return Err(damaged("file is too short"));
         }
         let mut cluster = ClusterId([0; 16]);
         fields.copy_to_slice(&mut cluster.0);
         let founder =
-            NodeId::checked(fields.get_u64_le()).ok_or_else(|| damaged("the node id is out of range"))?;
-        let token = String::from_utf8(fields.to_vec()).map_err(|_| damaged("the token is not UTF-8"))?;
+            NodeId::checked(fields.get_u64_le()).ok_or_else(|| damaged("node id is out of range"))?;
+        let token = String::from_utf8(fields.to_vec()).map_err(|_| damaged("token is not valid UTF-8"))?;
         Ok(Some(Tombstone { cluster, founder, token }))
     }
 
-    /// Writes the file TOMBSTONE durably. From then on, every node refuses to start with this data directory.
+    /// Writes `TOMBSTONE` durably. From then on, every node refuses to start with this data directory.
     ///
     /// # Errors
     /// [`LogError::Io`].
@@ -47,7 +46,7 @@ impl Tombstone {
     /// # Panics
     /// If the token is longer than 255 bytes.
     pub fn write<D: Disk>(&self, disk: &D) -> Result<(), LogError> {
-        assert!(self.token.len() <= 255, "a token is short");
+        assert!(self.token.len() <= 255, "a token is at most 255 bytes");
         let mut body = self.cluster.0.to_vec();
         body.put_u64_le(self.founder.get());
         body.put_slice(self.token.as_bytes());

@@ -1,5 +1,4 @@
-//! Opens a log: examines and repairs the segments, completes an interrupted install of a snapshot, and creates the
-//! first segment and the first entry of a new log.
+//! The steps of opening a log: check everything, repair what a crash left behind, finish an interrupted snapshot install, or create a new log.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -30,34 +29,30 @@ use crate::recovery::tail::DurablePrefix;
 use crate::snapshot;
 use crate::snapshot::file::{SNAPSHOT_DIR, SnapshotOptions};
 
-/// The settings of a log.
+/// Options for [`Log::open`](crate::Log::open).
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct LogOptions {
     /// The cluster that the log belongs to. Each segment header holds its id.
     pub cluster: ClusterId,
     /// The Raft group; always 0 today.
     pub group: GroupId,
-    /// The length of a new segment file in bytes: a multiple of 512, at least 4,096. A larger batch gets a segment of
-    /// its own size.
+    /// The size of a new segment: a multiple of 512, from 4 KiB to 1 GiB. Compaction frees whole segments, and recovery holds one in memory. A larger batch gets a larger segment. Default: 16 MiB.
     pub segment_bytes: u64,
-    /// Recovery returns the newest entries for the Raft core to keep in memory. This is the limit for their size, in bytes. The
-    /// last entry is always returned, unless it is damaged.
+    /// How much of the end of the log to return in [`Stored::tail`]. The last entry is always returned, unless it is damaged. Default: 64 MiB.
     pub max_window_bytes: usize,
     /// The members of a new cluster, written as the first entry of a new log. `None` for a node that joins an
     /// existing cluster. Ignored if the log exists.
     pub bootstrap: Option<Membership>,
     /// Whether a new log starts with [`HardState::rolled_back`] set, because the node may have had another log before. Ignored if the log exists.
     pub rolled_back: bool,
-    /// Whether to open a log that has lost the bytes of some entries ([`Stored::damaged`]) or its snapshot
-    /// ([`Stored::snapshot_lost`]). If not, any damage is an error.
+    /// Whether to open a log that has lost the bytes of some entries ([`Stored::damaged`]) or its snapshot ([`Stored::snapshot_lost`]). Default: false, which makes any damage an error.
     pub allow_damage: bool,
-    /// The highest feature level that this binary understands. A log whose snapshot has a higher level is refused
-    /// before anything on the disk changes.
+    /// The highest feature level that this binary supports. A log whose snapshot has a higher level is refused before anything on the disk changes.
     pub max_level: Level,
 }
 
 impl LogOptions {
-    /// The default settings: segments of 16 MiB, and recovery returns up to 64 MiB of the newest entries.
+    /// The default options for a log of `cluster`.
     pub fn new(cluster: ClusterId, bootstrap: Option<Membership>) -> LogOptions {
         LogOptions {
             cluster,
@@ -92,8 +87,8 @@ pub(crate) fn open<D: Disk + Clone>(
     options: &LogOptions,
 ) -> Result<(OpenedLog<D::File>, Stored), LogError> {
     let in_bounds = (MIN_SEGMENT_BYTES..=MAX_SEGMENT_BYTES as u64).contains(&options.segment_bytes);
-    assert!(in_bounds, "segment_bytes is between 4,096 and 1 GiB");
-    assert!(options.segment_bytes.is_multiple_of(SECTOR as u64), "segment_bytes is a multiple of 512");
+    assert!(in_bounds, "segment_bytes must be between 4 KiB and 1 GiB");
+    assert!(options.segment_bytes.is_multiple_of(SECTOR as u64), "segment_bytes must be a multiple of 512");
     let LogOptions { cluster, group, max_window_bytes, allow_damage, max_level, .. } = *options;
     let manifest = Manifest::read(disk, cluster, group)?;
     let (closed, warning) = ShutdownRecord::read(disk)?.unzip();
@@ -111,7 +106,7 @@ pub(crate) fn open<D: Disk + Clone>(
     }
     let base = manifest.map_or(EntryId::ZERO, |manifest| manifest.base);
     let durable_prefix = DurablePrefix::read(disk, closed)?;
-    let expected = RecoveryOptions {
+    let recovery = RecoveryOptions {
         cluster,
         group,
         max_window_bytes,
@@ -120,13 +115,13 @@ pub(crate) fn open<D: Disk + Clone>(
         durable_prefix,
         allow_damage: allow_damage,
     };
-    let mut recovered = replay_segments(disk, expected, &segments)?;
+    let mut recovered = replay_segments(disk, recovery, &segments)?;
     if manifest.is_none() && (segments.len() > 1 || recovered.replay.batches > 1) {
-        let reason = "the file is missing, but the log is not new";
+        let reason = "file is missing, but the log is not new";
         return Err(LogError::corrupt(MANIFEST_FILE, 0, reason));
     }
     if let Some(closed) = closed {
-        closed.check(&recovered.shutdown_record(expected))?;
+        closed.check(&recovered.shutdown_record(recovery))?;
     }
     let snapshots = SnapshotOptions { cluster, group, chunk_bytes: 1, max_level };
     let mut selection = SnapshotSelection::find(disk, &snapshots, &recovered.replay.index, allow_damage)?;
@@ -147,16 +142,16 @@ pub(crate) fn open<D: Disk + Clone>(
         synced.map_err(|error| LogError::io("cannot sync", SNAPSHOT_DIR, error))?;
     }
     remove_unfinished(disk, &segments)?;
-    let mut file = repair(disk, expected, &recovered)?;
+    let mut file = repair(disk, recovery, &recovered)?;
     if manifest.is_none() {
         if recovered.replay.batches == 0 && options.bootstrap.is_some() {
             write_bootstrap(disk, &file, options, &recovered)?;
-            recovered = replay_segments(disk, expected, &segments)?;
+            recovered = replay_segments(disk, recovery, &segments)?;
         }
         Manifest { cluster, group, first_segment: FIRST_SEGMENT, base }.write(disk)?;
     }
     if let (true, Some(meta)) = (selection.unfinished, &selection.snapshot) {
-        (file, recovered) = finish_install(disk, options, expected, &recovered, meta)?;
+        (file, recovered) = finish_install(disk, options, recovery, &recovered, meta)?;
     }
     let mut warnings = std::mem::take(&mut recovered.replay.warnings);
     warnings.append(&mut selection.warnings);
@@ -177,14 +172,14 @@ pub(crate) fn open<D: Disk + Clone>(
     Ok((opened, stored))
 }
 
-/// Called if the file `LOG` is missing. Fails if other files show that this node had a log before. See case D14 in `docs/log-format.md`.
+/// Called if `LOG` is missing. Fails if other files show that this node had a log before. See case D14 in `docs/log-format.md`.
 fn check_log_is_new<D: Disk>(disk: &D, closed: Option<ShutdownRecord>) -> Result<(), LogError> {
     let reason = if closed.is_some() {
-        "the file is missing, but this node had a log when it was last stopped"
+        "file is missing, but this node had a log when it was last stopped"
     } else if identity::has_known_peers(disk)? {
-        "the file is missing, but this node has connected to peers, which needs a log: the log was here and is gone"
+        "file is missing, but this node has connected to peers before, so its log was lost"
     } else if !snapshot::list(disk)?.is_empty() {
-        "the file is missing, but there is a snapshot, which needs a log"
+        "file is missing, but there is a snapshot"
     } else {
         return Ok(());
     };
@@ -205,7 +200,7 @@ pub(crate) struct LogReset {
 fn finish_install<D: Disk>(
     disk: &D,
     options: &LogOptions,
-    expected: RecoveryOptions,
+    recovery: RecoveryOptions,
     recovered: &Recovered,
     meta: &SnapshotMeta,
 ) -> Result<(D::File, Recovered), LogError> {
@@ -215,19 +210,17 @@ fn finish_install<D: Disk>(
     let reset =
         LogReset { base, segment: recovered.end.segment + 1, batch: recovered.replay.next_batch, hard_state };
     let (file, _) = reset_log(disk, options, reset)?;
-    for mark in &recovered.replay.summaries {
-        let name = segment_name(mark.segment);
+    for summary in &recovered.replay.summaries {
+        let name = segment_name(summary.segment);
         disk.remove(&name).map_err(|error| LogError::io("cannot remove", &name, error))?;
     }
     let recovered =
-        replay_segments(disk, RecoveryOptions { base, closed: None, ..expected }, &[reset.segment])?;
-    assert!(recovered.replay.index.last() == base, "log and snapshot meet");
+        replay_segments(disk, RecoveryOptions { base, closed: None, ..recovery }, &[reset.segment])?;
+    assert!(recovered.replay.index.last() == base, "there is no gap between snapshot and log");
     Ok((file, recovered))
 }
 
-/// Starts an empty log after a snapshot: creates a segment without a predecessor, then records it in the file LOG as the first
-/// segment. After a crash between the two steps, the next start removes the segment. Returns the file and the length of the
-/// segment.
+/// Starts an empty log after a snapshot: creates a segment without a predecessor, then records it in `LOG` as the first segment. After a crash between the two steps, the next startup removes the segment. Returns the file and the length of the segment.
 pub(crate) fn reset_log<D: Disk>(
     disk: &D,
     options: &LogOptions,
@@ -266,16 +259,12 @@ pub(crate) fn list_segments<D: Disk>(disk: &D, manifest: Option<&Manifest>) -> R
     }
     for (expected, found) in (first..).zip(&segments) {
         if expected != *found {
-            let reason = format!("the segment is missing, but there is {}", segment_name(*found));
+            let reason = format!("segment is missing, but {} exists", segment_name(*found));
             return Err(LogError::corrupt(&segment_name(expected), 0, reason));
         }
     }
     if manifest.is_some() && segments.is_empty() {
-        return Err(LogError::corrupt(
-            &segment_name(first),
-            0,
-            "the segment is missing: the log was here and is gone",
-        ));
+        return Err(LogError::corrupt(&segment_name(first), 0, "segment is missing; the log was lost"));
     }
     Ok(segments)
 }
@@ -293,7 +282,7 @@ fn has_no_predecessor<D: Disk>(disk: &D, segment: u64) -> Result<bool, LogError>
 /// Removes temporary files that a crash left, and segments that no longer belong to the log. The removal need not be durable, because the log never
 /// uses these files.
 fn remove_unfinished<D: Disk>(disk: &D, segments: &[u64]) -> Result<(), LogError> {
-    let failed = |error| LogError::io("cannot tidy", SEGMENT_DIR, error);
+    let failed = |error| LogError::io("cannot clean up", SEGMENT_DIR, error);
     for name in disk.list(SEGMENT_DIR).map_err(failed)? {
         let unfinished = name.strip_suffix(TMP_SUFFIX).is_some_and(|name| segment_of_name(name).is_some());
         let path = format!("{SEGMENT_DIR}/{name}");
@@ -328,10 +317,7 @@ fn write_bootstrap<D: Disk>(
     recovered: &Recovered,
 ) -> Result<(), LogError> {
     let Some(membership) = &options.bootstrap else { return Ok(()) };
-    assert!(
-        recovered.end.offset == SECTOR as u64,
-        "the first entry stands at the front of the first segment"
-    );
+    assert!(recovered.end.offset == SECTOR as u64, "the first entry directly follows the segment header");
     let mut encoder = Encoder::new(options.group, Seed::new(options.cluster, FIRST_SEGMENT));
     encoder.begin(
         Seed::new(options.cluster, FIRST_SEGMENT),

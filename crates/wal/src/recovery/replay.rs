@@ -1,5 +1,4 @@
-//! Recovery of the log at startup. First `replay_segments` reads and checks the whole log, and writes nothing. Then `repair` corrects the damage that a crash
-//! has left. Case numbers such as D4 refer to the kinds of damage listed in `docs/log-format.md`.
+//! Rebuilds the log from its segments. [`replay_segments`] reads and checks everything without writing, and [`repair`] then cleans up after a crash. Labels such as D4 refer to the cases in `docs/log-format.md`.
 
 use std::collections::VecDeque;
 use std::ops::Range;
@@ -22,16 +21,15 @@ use crate::meta::closed::ShutdownRecord;
 use crate::recovery::scan::{Batch, BatchFault, Item, Scanned, SegmentBytes};
 use crate::recovery::tail::{self, DamagedBatch, DurablePrefix};
 
-/// The parameters of log recovery. Recovery checks the log against some of them, such as the cluster id. Others are options, such as how many bytes
-/// of the newest entries to return.
+/// What recovery expects to find, and how strict it is.
 #[derive(Copy, Clone, Debug)]
 pub(crate) struct RecoveryOptions {
     pub(crate) cluster: ClusterId,
     pub(crate) group: GroupId,
     pub(crate) max_window_bytes: usize,
-    /// The entry before the first one in the log, as the file LOG says.
+    /// The entry before the first one in the log, as `LOG` says.
     pub(crate) base: EntryId,
-    /// The end of the log at the last clean shutdown, from the file CLOSED.
+    /// The end of the log at the last clean shutdown, from `CLOSED`.
     pub(crate) closed: Option<ShutdownRecord>,
     pub(crate) durable_prefix: DurablePrefix,
     /// Whether to accept a log with damaged entries, provided that their ids (term and index) are still known.
@@ -51,8 +49,7 @@ pub(crate) struct Recovered {
     unsynced: (u64, Vec<u8>),
     /// The sectors of the torn tail.
     cut: Vec<Range<usize>>,
-    /// The position at which `repair` writes the seal (end marker) of the second-to-last segment. Set only if the last segment is empty: a crash
-    /// right after the creation of that segment may have left the seal unwritten.
+    /// Where to rewrite the previous segment's seal. Set if the last segment is empty, because a crash may have interrupted the rotation.
     seal: Option<Position>,
 }
 
@@ -70,7 +67,7 @@ pub(crate) struct Replay {
     pub(crate) batches: u64,
     /// Each batch records the position up to which the log was durable when the batch was written. This field is the highest such position read so far.
     durable: Position,
-    expected: RecoveryOptions,
+    options: RecoveryOptions,
     /// The damaged batches found so far. They are searched later for a misdirected write.
     damaged_batches: Vec<DamagedBatch>,
     window: RecentEntries,
@@ -93,27 +90,27 @@ struct SegmentEnd {
 /// Reads all segments, which must be consecutive and at least one. Changes nothing.
 pub(crate) fn replay_segments<D: Disk>(
     disk: &D,
-    expected: RecoveryOptions,
+    options: RecoveryOptions,
     segments: &[u64],
 ) -> Result<Recovered, LogError> {
-    let mut replay = Replay::new(expected);
+    let mut replay = Replay::new(options);
     let mut before: Option<Position> = None;
     let mut before_sealed = true;
-    // All segments share one buffer. With a new buffer for each segment, the operating system would have to zero a lot of memory each time.
+    // Reuse one buffer, so that the kernel does not zero fresh pages for each segment.
     let mut buffer = Vec::new();
     for (place, segment) in segments.iter().enumerate() {
         let file = segment_name(*segment);
         let is_last = place + 1 == segments.len();
         let bytes = read_into(disk, &file, &mut buffer)?;
-        let header = check_header(&file, bytes, *segment, expected)?;
+        let header = check_header(&file, bytes, *segment, options)?;
         replay.check_follows(&file, &header, before)?;
         let (previous, lowest) = (header.previous, None);
         replay.summaries.push_back(SegmentSummary { segment: *segment, previous, lowest });
-        let seed = Seed::new(expected.cluster, *segment);
-        let content = SegmentBytes { file: &file, segment: *segment, group: expected.group, seed, bytes };
+        let seed = Seed::new(options.cluster, *segment);
+        let content = SegmentBytes { file: &file, segment: *segment, group: options.group, seed, bytes };
         if !before_sealed && !is_zero(&bytes[SECTOR..]) {
             let before = before.expect("only a segment that was read can lack its seal");
-            let reason = "the segment has no seal, but the one after it is in use"; // Case D10 in docs/log-format.md.
+            let reason = "segment is not sealed, but the next one is in use"; // Case D10 in docs/log-format.md.
             return Err(LogError::corrupt(&segment_name(before.segment), before.offset, reason));
         }
         let end = replay.read_segment(&content, is_last)?;
@@ -148,15 +145,15 @@ pub(crate) fn replay_segments<D: Disk>(
 /// operating system may mark unwritten pages as clean, and later syncs skip those pages.
 pub(crate) fn repair<D: Disk>(
     disk: &D,
-    expected: RecoveryOptions,
+    options: RecoveryOptions,
     recovered: &Recovered,
 ) -> Result<D::File, LogError> {
     if let Some(at) = recovered.seal {
         let name = segment_name(at.segment);
         let failed = |error| LogError::io("cannot repair", &name, error);
         let file = disk.open(&name).map_err(failed)?;
-        let seed = Seed::new(expected.cluster, at.segment);
-        let sector = seal(seed, at.offset, expected.group, recovered.end.segment);
+        let seed = Seed::new(options.cluster, at.segment);
+        let sector = seal(seed, at.offset, options.group, recovered.end.segment);
         disk.write_at(&file, &sector, at.offset).map_err(failed)?;
         disk.sync(&file).map_err(failed)?;
     }
@@ -168,7 +165,10 @@ pub(crate) fn repair<D: Disk>(
         disk.write_at(&file, bytes, *at).map_err(failed)?;
     }
     for range in &recovered.cut {
-        assert!(range.start as u64 >= recovered.end.offset, "what is cut stands behind the last whole batch");
+        assert!(
+            range.start as u64 >= recovered.end.offset,
+            "only sectors after the last intact batch are erased"
+        );
         disk.write_at(&file, &vec![0; range.len()], range.start as u64).map_err(failed)?;
     }
     disk.sync(&file).map_err(failed)?;
@@ -177,11 +177,11 @@ pub(crate) fn repair<D: Disk>(
 }
 
 impl Recovered {
-    /// Describes where the recovered log ends, for a comparison with the file CLOSED of the last clean shutdown.
-    pub(crate) fn shutdown_record(&self, expected: RecoveryOptions) -> ShutdownRecord {
+    /// Describes where the recovered log ends, for a comparison with `CLOSED` of the last clean shutdown.
+    pub(crate) fn shutdown_record(&self, options: RecoveryOptions) -> ShutdownRecord {
         ShutdownRecord {
-            cluster: expected.cluster,
-            group: expected.group,
+            cluster: options.cluster,
+            group: options.group,
             first_segment: self.replay.summaries.front().expect("a log has a segment").segment,
             end: self.end,
             next_batch: self.replay.next_batch,
@@ -202,23 +202,19 @@ impl Recovered {
 }
 
 impl Replay {
-    fn new(expected: RecoveryOptions) -> Replay {
+    fn new(options: RecoveryOptions) -> Replay {
         Replay {
-            index: LogIndex::new(expected.base),
+            index: LogIndex::new(options.base),
             warnings: Vec::new(),
             damaged_batches: Vec::new(),
-            expected,
+            options,
             hard_state: HardState::default(),
             memberships: Vec::new(),
             next_batch: 1,
             summaries: VecDeque::new(),
             batches: 0,
             durable: Position { segment: 0, offset: 0 },
-            window: RecentEntries {
-                max_bytes: expected.max_window_bytes,
-                bytes: 0,
-                entries: VecDeque::new(),
-            },
+            window: RecentEntries { max_bytes: options.max_window_bytes, bytes: 0, entries: VecDeque::new() },
         }
     }
 
@@ -253,7 +249,7 @@ impl Replay {
             Err(LogError::corrupt(
                 file,
                 0,
-                "the segment does not follow the one before it: one of the two files was replaced by another one",
+                "segment does not continue the previous one; one of the two files was replaced",
             ))
         }
     }
@@ -268,16 +264,15 @@ impl Replay {
                 }
                 Scanned::Seal(next) => {
                     if is_last || next != segment.segment + 1 {
-                        let reason = format!("the log goes on in {}, which is missing", segment_name(next)); // Case D7 in docs/log-format.md.
+                        let reason = format!("the log continues in {}, which is missing", segment_name(next)); // Case D7 in docs/log-format.md.
                         return Err(segment.damage(at, reason));
                     }
                     if !is_zero(&segment.bytes[at + SECTOR..]) {
-                        return Err(segment.damage(at + SECTOR, "bytes after the seal of the segment"));
+                        return Err(segment.damage(at + SECTOR, "unexpected data after the segment's seal"));
                     }
                     return Ok(SegmentEnd { at, sealed: true, cut: Vec::new() });
                 }
-                // A segment gets its seal (end marker) only after the next segment is created. A crash between these two steps leaves the segment
-                // without a seal. So a missing seal is damage only if the next segment is in use; see case D10 in `docs/log-format.md`.
+                // A crash during rotation leaves a segment unsealed. That is damage only if the next segment is in use (case D10).
                 Scanned::BrokenBatch(broken)
                     if !is_last && broken.case == BatchFault::NoStart && is_zero(&segment.bytes[at..]) =>
                 {
@@ -285,7 +280,7 @@ impl Replay {
                 }
                 Scanned::BrokenBatch(broken) => {
                     let damage = if is_last {
-                        match tail::classify(segment, at, &broken, self.expected.durable_prefix) {
+                        match tail::classify(segment, at, &broken, self.options.durable_prefix) {
                             Ok(cut) => {
                                 tail::check_misdirected(segment, at, &self.damaged_batches)?;
                                 return Ok(SegmentEnd { at, sealed: false, cut });
@@ -318,7 +313,7 @@ impl Replay {
     /// - One of the sectors holds the start record or the footer of a batch.
     fn stray_sectors(&mut self, segment: &SegmentBytes<'_>, at: usize) -> Option<Vec<Range<usize>>> {
         let here = Position { segment: segment.segment, offset: at as u64 };
-        if !self.expected.allow_damage || self.expected.closed.is_none_or(|closed| closed.end != here) {
+        if !self.options.allow_damage || self.options.closed.is_none_or(|closed| closed.end != here) {
             return None;
         }
         let mut cut: Vec<Range<usize>> = Vec::new();
@@ -332,7 +327,7 @@ impl Replay {
             }
         }
         let first = cut.first().map_or(at, |range| range.start);
-        self.note(segment, first, "bytes after the end of the log, which this node never wrote".to_owned());
+        self.note(segment, first, "unexpected data after the end of the log".to_owned());
         Some(cut)
     }
 
@@ -341,7 +336,7 @@ impl Replay {
     }
 
     fn apply(&mut self, segment: &SegmentBytes<'_>, at: usize, batch: &Batch) -> Result<(), LogError> {
-        if let Some((at, reason)) = batch.defects.first().filter(|_| !self.expected.allow_damage) {
+        if let Some((at, reason)) = batch.defects.first().filter(|_| !self.options.allow_damage) {
             return Err(segment.damage(*at, reason.clone()));
         }
         if batch.header.number != self.next_batch {
@@ -350,9 +345,7 @@ impl Replay {
         }
         let here = Position { segment: segment.segment, offset: at as u64 };
         if batch.header.durable > here {
-            return Err(
-                segment.damage(at, "the durable position in the batch is after the start of the batch")
-            );
+            return Err(segment.damage(at, "batch claims to have been durable before it was written"));
         }
         for (place, reason) in &batch.defects {
             self.note(segment, *place, reason.clone());
@@ -375,7 +368,7 @@ impl Replay {
         }
         if let Some(hard_state) = batch.hard_state {
             if batch.defects.is_empty() && hard_state != self.hard_state {
-                return Err(segment.damage(at, "the term or vote in the footer does not match its batch"));
+                return Err(segment.damage(at, "hard state in the footer does not match the batch"));
             }
             self.hard_state = hard_state;
         }
@@ -394,11 +387,10 @@ impl Replay {
     ) -> Result<(), LogError> {
         if header.kind == RecordKind::HardState {
             if body.len() != HARD_STATE_LEN {
-                return Err(segment.damage(at, "a hard state has the wrong length"));
+                return Err(segment.damage(at, "hard state record has the wrong length"));
             }
             let hard_state = take_hard_state(&mut body);
-            self.hard_state =
-                hard_state.ok_or_else(|| segment.damage(at, "a term or a vote is out of range"))?;
+            self.hard_state = hard_state.ok_or_else(|| segment.damage(at, "term or vote is out of range"))?;
             return Ok(());
         }
         let entry = entry_of(header, body).map_err(|reason| segment.damage(at, reason))?;
@@ -423,7 +415,7 @@ impl Replay {
         if let Some(why) = self.index.append_error(id) {
             return Err(segment.damage(at, why)); // Case D8 in docs/log-format.md.
         }
-        self.summaries.back_mut().expect("a record stands in a segment").note(id.index);
+        self.summaries.back_mut().expect("a record belongs to a segment").note(id.index);
         self.window.truncate(self.index.last().index.0 + 1 - id.index.0);
         while self.memberships.last().is_some_and(|(index, _)| *index >= id.index) {
             self.memberships.pop();
@@ -480,7 +472,7 @@ impl RecentEntries {
             let entry = self.entries.pop_front();
             self.bytes -= entry.map_or(0, |entry| slot_bytes(entry.as_ref()));
         }
-        assert!(!self.entries.is_empty(), "the last entry always has its place in the window");
+        assert!(!self.entries.is_empty(), "the last entry stays in the window");
     }
 }
 
@@ -503,7 +495,7 @@ fn read_into<'b, D: Disk>(disk: &D, file: &str, buffer: &'b mut Vec<u8>) -> Resu
     let len = disk.len(&handle).map_err(failed)?;
     let len = usize::try_from(len).ok().filter(|len| *len <= MAX_SEGMENT_BYTES);
     let Some(len) = len else {
-        return Err(LogError::corrupt(file, 0, "the file is longer than a segment can be"));
+        return Err(LogError::corrupt(file, 0, "file is too long for a segment"));
     };
     if buffer.len() < len {
         *buffer = vec![0; len];
@@ -518,29 +510,28 @@ fn check_header(
     file: &str,
     bytes: &[u8],
     segment: u64,
-    expected: RecoveryOptions,
+    options: RecoveryOptions,
 ) -> Result<SegmentHeader, LogError> {
     let Some(sector) = bytes.first_chunk::<SECTOR>() else {
-        return Err(LogError::corrupt(file, 0, "the file is shorter than a segment's header"));
+        return Err(LogError::corrupt(file, 0, "file is shorter than a segment header"));
     };
     let header = SegmentHeader::decode(file, sector)?;
-    if header.cluster != expected.cluster {
+    if header.cluster != options.cluster {
         return Err(LogError::ClusterMismatch {
             file: file.to_owned(),
             found: header.cluster,
-            expected: expected.cluster,
+            expected: options.cluster,
         });
     }
     if header.segment != segment {
-        let reason =
-            format!("the file has the name of segment {segment} and holds segment {}", header.segment);
+        let reason = format!("file is named as segment {segment} but contains segment {}", header.segment);
         return Err(LogError::corrupt(file, 0, reason));
     }
-    if header.group != expected.group {
-        return Err(LogError::corrupt(file, 0, "the segment belongs to another group"));
+    if header.group != options.group {
+        return Err(LogError::corrupt(file, 0, "segment belongs to another group"));
     }
     if header.len != bytes.len() as u64 {
-        let reason = format!("the file has {} bytes instead of {}", bytes.len(), header.len);
+        let reason = format!("file has {} bytes instead of {}", bytes.len(), header.len);
         return Err(LogError::corrupt(file, bytes.len() as u64, reason));
     }
     Ok(header)

@@ -1,6 +1,6 @@
-//! Salvages a damaged batch (Protocol-Aware Recovery, FAST 2018). The start record and the footer hold the same
-//! fields, so either of them tells where the batch ends. The footer also holds the ids of the entries, term and vote.
-//! Data that neither of them holds is reported as lost, never guessed.
+//! Extracts what is still readable from a damaged batch (Alagappan et al., "Protocol-Aware Recovery for Consensus-Based Storage", FAST 2018).
+//!
+//! Either the start record or the footer tells where the batch ends, and the footer lists its entries and hard state. Whatever cannot be read is reported as lost, never guessed.
 
 use quorate_raft::types::EntryId;
 
@@ -11,7 +11,7 @@ use crate::recovery::scan::{Batch, BatchFault, BrokenBatch, Item, SegmentBytes};
 impl SegmentBytes<'_> {
     /// Returns the readable part of the damaged batch at offset `at`. `None` if the end of the batch or the ids of its entries cannot be determined.
     pub(crate) fn salvage(&self, at: usize, broken: &BrokenBatch) -> Option<Batch> {
-        assert!(at.is_multiple_of(SECTOR), "a batch begins with a sector");
+        assert!(at.is_multiple_of(SECTOR), "a batch starts at a sector boundary");
         let mut batch = match broken.case {
             BatchFault::NoStart | BatchFault::StartBroken => {
                 let (footer_at, footer) = self.footer_of(at)?;
@@ -26,7 +26,7 @@ impl SegmentBytes<'_> {
                 self.salvage_from_start(at, self.header_at(at)?)?
             }
         };
-        batch.defects.retain(|(place, _)| *place != broken.at);
+        batch.defects.retain(|(offset, _)| *offset != broken.at);
         batch.defects.insert(0, (broken.at, broken.reason.clone()));
         Some(batch)
     }
@@ -81,8 +81,7 @@ impl SegmentBytes<'_> {
         walk.run(at + HEADER_LEN + BATCH_HEADER_LEN);
         let Walk { mut items, mut defects, records_end, .. } = walk;
         if !is_zero(self.bytes.get(records_end..footer_at)?) {
-            defects
-                .push((records_end, "the bytes between the records and the footer are not zero".to_owned()));
+            defects.push((records_end, "padding before the batch footer is not zero".to_owned()));
         }
         items.push(Item::Gap);
         let (header, hard_state) = (footer.header, Some(footer.hard_state));
@@ -106,39 +105,39 @@ struct Walk<'a, 'b> {
 
 impl Walk<'_, '_> {
     fn run(&mut self, from: usize) {
-        let (mut place, mut in_sync) = (from, true);
-        while place < self.records_end {
-            if (in_sync || self.may_decode(place))
-                && let Some(next) = self.take(place)
+        let (mut offset, mut in_sync) = (from, true);
+        while offset < self.records_end {
+            if (in_sync || self.may_decode(offset))
+                && let Some(next) = self.take(offset)
             {
-                (place, in_sync) = (next, true);
+                (offset, in_sync) = (next, true);
                 continue;
             }
             if in_sync {
-                self.defects.push((place, "a record that the footer names is damaged".to_owned()));
+                self.defects.push((offset, "a record listed in the batch footer is damaged".to_owned()));
                 self.items.push(Item::Gap);
             }
-            (place, in_sync) = (place + record::ALIGN, false);
+            (offset, in_sync) = (offset + record::ALIGN, false);
         }
         self.mark_lost_up_to(self.ids.len());
     }
 
-    /// Whether to try to decode a record at offset `place`: the bytes look like a record header, and the search is still within its cost limit.
-    fn may_decode(&self, place: usize) -> bool {
-        let bytes = &self.segment.bytes[place..self.records_end];
+    /// Whether to try to decode a record at offset `offset`: the bytes look like a record header, and the search is still within its cost limit.
+    fn may_decode(&self, offset: usize) -> bool {
+        let bytes = &self.segment.bytes[offset..self.records_end];
         let max_bytes = MAX_SEARCH_FACTOR * (self.segment.bytes.len() + SECTOR);
         self.checked_bytes < max_bytes && record::may_begin(bytes, self.segment.group)
     }
 
-    /// Adds the record at offset `place` to the salvaged batch, if the record is intact and belongs to the batch. Returns the
+    /// Adds the record at offset `offset` to the salvaged batch, if the record is intact and belongs to the batch. Returns the
     /// offset of the next record.
-    fn take(&mut self, place: usize) -> Option<usize> {
+    fn take(&mut self, offset: usize) -> Option<usize> {
         let body = &self.segment.bytes[..self.records_end];
-        let len = u32::from_le_bytes(body.get(place + 4..place + 8)?.try_into().ok()?) as usize;
-        if place + len <= self.records_end {
+        let len = u32::from_le_bytes(body.get(offset + 4..offset + 8)?.try_into().ok()?) as usize;
+        if offset + len <= self.records_end {
             self.checked_bytes += len;
         }
-        let Decoded::Record(record) = record::decode(body, place, self.segment.seed, 0) else {
+        let Decoded::Record(record) = record::decode(body, offset, self.segment.seed, 0) else {
             return None;
         };
         let kind = record.header.kind;
@@ -154,14 +153,14 @@ impl Walk<'_, '_> {
             return None;
         }
         let next = record.next;
-        self.items.push(Item::Record(place, record));
+        self.items.push(Item::Record(offset, record));
         Some(next)
     }
 
-    /// Marks the entries `ids[next..place]` as lost.
-    fn mark_lost_up_to(&mut self, place: usize) {
-        self.items.extend(self.ids[self.next..place].iter().map(|id| Item::Lost(*id)));
-        self.next = place;
+    /// Marks the entries `ids[next..offset]` as lost.
+    fn mark_lost_up_to(&mut self, offset: usize) {
+        self.items.extend(self.ids[self.next..offset].iter().map(|id| Item::Lost(*id)));
+        self.next = offset;
     }
 }
 

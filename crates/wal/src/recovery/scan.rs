@@ -25,7 +25,7 @@ pub(crate) enum Scanned {
     Batch(Batch),
     /// The seal that ends the segment, with the number of the next segment.
     Seal(u64),
-    /// Neither an intact batch nor a seal (end marker of the segment) begins at the scanned offset.
+    /// Neither an intact batch nor a seal.
     BrokenBatch(BrokenBatch),
 }
 
@@ -72,18 +72,17 @@ pub(crate) struct BrokenBatch {
 /// the batch was not synced; it cannot cause the others.
 #[derive(Copy, Clone, PartialEq, Eq, Debug)]
 pub(crate) enum BatchFault {
-    /// The first sector of the batch is all zeros. This is case T1 in `docs/log-format.md`.
+    /// The first sector is all zeros (case T1).
     NoStart,
-    /// The sector that should hold the footer of the batch is all zeros. This is case T2 in `docs/log-format.md`.
+    /// The footer's sector is all zeros (case T2).
     NoFooter,
-    /// The batch has more all-zero sectors between its start record and its footer than the footer declares. This is case T3 in `docs/log-format.md`.
+    /// There are more all-zero sectors than the footer declares (case T3).
     RecordsLost,
-    /// The first sector of the batch contains data, but no valid start record. This is case D1 in `docs/log-format.md`, or R2 if a footer names the batch.
+    /// The first sector has data but no valid start record (case D1, or R2 if a footer names the batch).
     StartBroken,
-    /// The sector where the footer belongs contains data, but that data is not the footer of this batch. This is case D2 in `docs/log-format.md`, or
-    /// R3 if all records are intact.
+    /// The footer's sector has data but not this batch's footer (case D2, or R3 if all records are intact).
     FooterBroken,
-    /// The footer is intact and no sector is missing, but the records do not match the footer (case R1 in docs/log-format.md).
+    /// No sector is missing, but the records do not match the intact footer (case R1).
     RecordsBroken,
 }
 
@@ -103,16 +102,16 @@ impl SegmentBytes<'_> {
         LogError::corrupt(self.file, at as u64, reason)
     }
 
-    /// Reads the batch or the seal (end marker of the segment) at the offset `at`, which is a sector boundary.
+    /// Reads the batch or seal at `at`, which is a sector boundary.
     pub(crate) fn scan(&self, at: usize) -> Scanned {
         let broken = |case, at, reason: &str| {
             Scanned::BrokenBatch(BrokenBatch { case, at, reason: reason.to_owned() })
         };
         let Some(first) = self.sector(at) else {
-            return broken(BatchFault::NoStart, at, "the segment ends here");
+            return broken(BatchFault::NoStart, at, "unexpected end of segment");
         };
         if is_zero(first) {
-            return broken(BatchFault::NoStart, at, "nothing was written here");
+            return broken(BatchFault::NoStart, at, "sector is empty");
         }
         let header = match record::decode(first, 0, self.seed, at as u64) {
             Decoded::Record(record) if record.header.kind == RecordKind::Seal => {
@@ -127,22 +126,22 @@ impl SegmentBytes<'_> {
                 return broken(
                     BatchFault::StartBroken,
                     at,
-                    "no batch begins here, but the sector is not empty",
+                    "sector is not empty, but does not start a batch",
                 );
             }
         };
         let footer_at = at + (header.records_len as usize).next_multiple_of(SECTOR);
         let Some(sector) = self.sector(footer_at) else {
-            return broken(BatchFault::StartBroken, at, "a batch that is longer than its segment");
+            return broken(BatchFault::StartBroken, at, "batch extends beyond the end of the segment");
         };
         if is_zero(sector) {
-            return broken(BatchFault::NoFooter, footer_at, "the batch has no footer: it was never finished");
+            return broken(BatchFault::NoFooter, footer_at, "batch is incomplete (no footer)");
         }
         let Some(footer) = self.footer_at(footer_at) else {
-            return broken(BatchFault::FooterBroken, footer_at, "the footer of the batch is damaged");
+            return broken(BatchFault::FooterBroken, footer_at, "batch footer is damaged");
         };
         if footer.header != header || footer.start != at as u64 {
-            return broken(BatchFault::FooterBroken, footer_at, "the footer belongs to another batch");
+            return broken(BatchFault::FooterBroken, footer_at, "footer belongs to another batch");
         }
         match self.records(at, footer_at, &footer) {
             Ok(items) => Scanned::Batch(Batch {
@@ -215,26 +214,26 @@ impl SegmentBytes<'_> {
             Some(_) | None => Scanned::BrokenBatch(BrokenBatch {
                 case: BatchFault::StartBroken,
                 at,
-                reason: "the seal is malformed".to_owned(),
+                reason: "segment seal is malformed".to_owned(),
             }),
         }
     }
 
     /// Reads the records between the start record and the footer of a batch. Fails unless they match the footer exactly.
     fn records(&self, at: usize, footer_at: usize, footer: &Footer) -> Result<Vec<Item>, BrokenBatch> {
-        let broken = |place, reason: &str| {
+        let broken = |offset, reason: &str| {
             let lost = zero_sectors(&self.bytes[at..footer_at]) > footer.zero_sectors;
             let case = if lost { BatchFault::RecordsLost } else { BatchFault::RecordsBroken };
-            BrokenBatch { case, at: place, reason: reason.to_owned() }
+            BrokenBatch { case, at: offset, reason: reason.to_owned() }
         };
         let records_end = at + footer.header.records_len as usize;
         let (records, runs) =
-            self.walk(at, records_end, footer.header).map_err(|(place, reason)| broken(place, reason))?;
+            self.walk(at, records_end, footer.header).map_err(|(offset, reason)| broken(offset, reason))?;
         if runs != footer.runs {
-            return Err(broken(at, "the footer does not match the entries of the batch"));
+            return Err(broken(at, "batch footer does not match the entries"));
         }
         if !is_zero(&self.bytes[records_end..footer_at]) {
-            return Err(broken(records_end, "the bytes between the records and the footer are not zero"));
+            return Err(broken(records_end, "padding before the batch footer is not zero"));
         }
         Ok(records)
     }
@@ -252,33 +251,33 @@ impl SegmentBytes<'_> {
         let max_records = (header.records_len as usize / HEADER_LEN).min(header.records as usize);
         let mut records: Vec<Item> = Vec::with_capacity(max_records);
         let mut runs: Vec<Run> = Vec::new();
-        let mut place = at;
-        while place < records_end {
-            match record::decode(body, place, self.seed, 0) {
+        let mut offset = at;
+        while offset < records_end {
+            match record::decode(body, offset, self.seed, 0) {
                 Decoded::Record(record) => {
                     let next = record.next;
                     let kind = record.header.kind;
                     if record.header.group != self.group {
-                        return Err((place, "a record of another group"));
+                        return Err((offset, "record belongs to another group"));
                     }
                     if kind.is_entry() {
                         count_run(&mut runs, EntryId::new(record.header.term, record.header.index));
                     }
                     if kind.is_entry() || kind.is_repair() || kind == RecordKind::HardState {
-                        records.push(Item::Record(place, record));
-                    } else if kind != RecordKind::Start || place != at {
-                        return Err((place, "a record that does not belong inside a batch"));
+                        records.push(Item::Record(offset, record));
+                    } else if kind != RecordKind::Start || offset != at {
+                        return Err((offset, "unexpected record kind inside a batch"));
                     }
-                    place = next;
+                    offset = next;
                 }
                 Decoded::Nothing | Decoded::Incomplete(_) => {
-                    return Err((place, "a record that the footer names is not here"));
+                    return Err((offset, "a record listed in the batch footer is missing"));
                 }
-                Decoded::Invalid(reason) => return Err((place, reason)),
+                Decoded::Invalid(reason) => return Err((offset, reason)),
             }
         }
         if records.len() + 1 != header.records as usize {
-            return Err((at, "the footer does not match the entries of the batch"));
+            return Err((at, "batch footer does not match the entries"));
         }
         Ok((records, runs))
     }

@@ -67,7 +67,7 @@ impl SnapshotSelection {
             }
             selection.unfinished = !holds(index, last);
             if selection.unfinished && (last.index == base.index || !selection.unusable.is_empty()) {
-                let reason = format!("the log does not hold {last}, with which this snapshot ends"); // Case D18 in docs/log-format.md.
+                let reason = format!("the log does not contain {last}, the last entry of this snapshot"); // Case D18 in docs/log-format.md.
                 return Err(LogError::corrupt(&file_name(last, origin), 0, reason));
             }
             selection.snapshot = Some(meta);
@@ -86,8 +86,7 @@ impl SnapshotSelection {
         Ok(selection)
     }
 
-    /// Renames the snapshots that cannot be used, so that no start reads them again. They are kept for an
-    /// investigation until a newer snapshot exists. The renames need not be durable: the next start repeats them.
+    /// Renames unusable snapshots so that they are not read again. They are kept for investigation until a newer snapshot exists. The renames need not be durable, because the next startup would repeat them.
     pub(crate) fn quarantine<D: Disk>(&self, disk: &D) -> Result<(), LogError> {
         for (last, origin) in &self.unusable {
             let name = file_name(*last, *origin);
@@ -130,7 +129,7 @@ fn check_taken(last: EntryId, index: &LogIndex) -> Result<(), LogError> {
         return Ok(());
     }
     let reason = format!(
-        "the log ends with {} and does not hold {last}, of which this node took a snapshot",
+        "the log ends with {} and does not contain {last}, the last entry of a snapshot that this node took",
         index.last()
     );
     Err(LogError::corrupt(SEGMENT_DIR, 0, reason))
@@ -155,5 +154,4 @@ fn list_quarantined<D: Disk>(disk: &D) -> Result<Vec<(EntryId, Origin)>, LogErro
     Ok(names.iter().filter_map(|name| snapshot::parse_name(name.strip_suffix(QUARANTINE_SUFFIX)?)).collect())
 }
 
-/// The suffix that is added to the file name of an unusable snapshot.
 const QUARANTINE_SUFFIX: &str = ".quarantined";

@@ -1,5 +1,6 @@
-//! Decides what follows the last intact batch of the last segment: a torn tail after a crash, which is removed, or
-//! damage, which must not be removed because it may hold committed entries (Protocol-Aware Recovery, FAST 2018).
+//! Tells a torn write from damage at the end of the log.
+//!
+//! A torn tail was never synced, so it can be erased. A damaged one may hold committed entries, and erasing it would silently lose them ("Protocol-Aware Recovery", FAST 2018).
 
 use std::ops::Range;
 
@@ -37,17 +38,15 @@ impl DurablePrefix {
         let Some(body) = small_file::read(disk, DURABLE_FILE, DURABLE_MAGIC)? else { return Ok(closed) };
         let mut fields = &body[..];
         if fields.len() != DURABLE_LEN {
-            return Err(LogError::corrupt(DURABLE_FILE, 0, "the file has the wrong length"));
+            return Err(LogError::corrupt(DURABLE_FILE, 0, "file has the wrong length"));
         }
         let through = Position { segment: fields.get_u64_le(), offset: fields.get_u64_le() };
         Ok(if through > closed.through { DurablePrefix { through, source: DURABLE_FILE } } else { closed })
     }
 
-    /// Records in the file DURABLE that the log was durable up to `through`, the end of the last damaged batch. Without this record, a later recovery
-    /// could mistake that batch for an incomplete write and remove its entries.
+    /// Records in `DURABLE` that the log was durable up to `through`, the end of the last damaged batch. Without this record, a later recovery could mistake that batch for an incomplete write and remove its entries.
     ///
-    /// Call this before recovery changes the log, because changes can destroy the other evidence that the batch was durable. Recovery may remove a
-    /// later, incomplete batch, and the first write removes the file CLOSED.
+    /// Call this before recovery changes the log, because changes can destroy the other evidence that the batch was durable. Recovery may remove a later, incomplete batch, and the first write removes `CLOSED`.
     pub(crate) fn persist<D: Disk>(self, disk: &D, through: Position) -> Result<(), LogError> {
         if self.source == DURABLE_FILE && self.through >= through {
             return Ok(());
@@ -76,7 +75,7 @@ pub(crate) fn classify(
     broken: &BrokenBatch,
     durable_prefix: DurablePrefix,
 ) -> Result<Vec<Range<usize>>, LogError> {
-    assert!(end.is_multiple_of(SECTOR), "batches begin with sectors");
+    assert!(end.is_multiple_of(SECTOR), "a batch starts at a sector boundary");
     if !broken.case.may_be_torn() {
         return Err(segment.damage(broken.at, broken.reason.clone()));
     }
@@ -84,7 +83,7 @@ pub(crate) fn classify(
     if durable_prefix.through > here {
         return Err(segment.damage(
             end,
-            format!("{}, but {} says that this was durable", broken.reason, durable_prefix.source),
+            format!("{}, but according to {} it was durable", broken.reason, durable_prefix.source),
         ));
     }
     let mut cut: Vec<Range<usize>> = Vec::new();
@@ -95,11 +94,13 @@ pub(crate) fn classify(
                 && durable > here
             {
                 let reason =
-                    format!("{}, but batch {number} at byte {at} says that this was durable", broken.reason);
+                    format!("{}, but according to batch {number} at byte {at} it was durable", broken.reason);
                 return Err(segment.damage(end, reason));
             }
             if is_misdirected(segment, at, end, broken) {
-                return Err(segment.damage(at, format!("this is the batch that belongs at byte {end}")));
+                return Err(
+                    segment.damage(at, format!("misdirected write: this batch belongs at byte {end}"))
+                );
             }
             match cut.last_mut() {
                 Some(range) if range.end == at => range.end = at + SECTOR,
@@ -111,8 +112,7 @@ pub(crate) fn classify(
     Ok(cut)
 }
 
-/// Whether the sector at offset `at` was written to the wrong place. A batch should begin at offset `end`. The function returns true if the sector
-/// holds the missing start record or the missing footer of that batch. See case D12 in `docs/log-format.md`.
+/// Whether the sector at `at` holds the start record or footer of the batch that is missing at `end` (case D12).
 fn is_misdirected(segment: &SegmentBytes<'_>, at: usize, end: usize, broken: &BrokenBatch) -> bool {
     let is = |wanted: RecordKind, place: usize| {
         at != place && segment.batch_header_at(at, place).is_some_and(|(kind, _)| kind == wanted)
@@ -120,7 +120,6 @@ fn is_misdirected(segment: &SegmentBytes<'_>, at: usize, end: usize, broken: &Br
     is(RecordKind::Start, end) || (broken.case == BatchFault::NoFooter && is(RecordKind::Footer, broken.at))
 }
 
-/// A damaged batch and its bytes.
 pub(crate) struct DamagedBatch {
     pub(crate) file: String,
     pub(crate) at: usize,
@@ -142,7 +141,7 @@ pub(crate) fn check_misdirected(
         let is_start =
             |at: &usize| there.batch_header_at(*at, end).is_some_and(|(kind, _)| kind == RecordKind::Start);
         if let Some(at) = sectors.find(is_start) {
-            let reason = format!("this is the batch that belongs at byte {end} of {}", segment.file);
+            let reason = format!("misdirected write: this batch belongs at byte {end} of {}", segment.file);
             return Err(LogError::corrupt(&damaged.file, (damaged.at + at) as u64, reason));
         }
     }

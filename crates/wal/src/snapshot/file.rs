@@ -1,6 +1,4 @@
-//! The file format of a snapshot. A header describes the snapshot. The data of the state machine follows, split into chunks of a fixed length, each
-//! with a checksum. Nodes send a snapshot to each other in these same chunks. The sender checks each chunk when it reads it, and the receiver checks
-//! it again.
+//! The snapshot file format: a header, followed by the state in fixed-size chunks.
 //!
 //! ```text
 //!  0                    header length (a multiple of 512)
@@ -13,8 +11,7 @@
 //!    length of the metadata (4), metadata (a SnapshotMeta), zero padding, CRC-32C of the header (4)
 //! ```
 //!
-//! The checksum of a chunk also covers three values that are not stored in the chunk: the cluster id, the id of the snapshot's last entry, and the
-//! number of the chunk. So the check fails for a chunk of another snapshot, or for a chunk at a wrong offset.
+//! The chunks are also the unit of transfer between nodes, and both sender and receiver verify them. Each checksum is seeded with the cluster id, the snapshot's last entry and the chunk number, so a misplaced chunk or one from another snapshot fails it.
 
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 use quorate_raft::level::Level;
@@ -36,8 +33,7 @@ pub struct SnapshotOptions {
     /// The length of a chunk in the snapshots that this node takes, in bytes: at least 1, at most
     /// [`MAX_CHUNK_BYTES`]. A snapshot from a peer keeps its own length.
     pub chunk_bytes: usize,
-    /// The highest feature level that this binary understands. A snapshot of a higher level is refused when its header
-    /// is read. A caller that does not use the state passes `Level::MAX`.
+    /// The highest feature level that this binary supports. A snapshot of a higher level is refused when its header is read. A caller that does not use the state passes `Level::MAX`.
     pub max_level: Level,
 }
 
@@ -97,8 +93,7 @@ impl<D: Disk + Clone> SnapshotFile<D> {
     /// Opens a backup: a snapshot file outside of a data directory. It may belong to any cluster.
     ///
     /// # Errors
-    /// [`LogError::Corrupt`] if the file is no backup, is incomplete, or has a damaged header;
-    /// [`LogError::NewerFormat`], [`LogError::LevelTooNew`], [`LogError::Io`].
+    /// [`LogError::Corrupt`] if the file is not a backup, is incomplete, or has a damaged header; [`LogError::NewerFormat`], [`LogError::LevelTooNew`], [`LogError::Io`].
     pub fn open_backup(disk: &D, name: &str, max_level: Level) -> Result<SnapshotFile<D>, LogError> {
         let failed = |error| LogError::io("cannot read", name, error);
         let file = disk.open(name).map_err(failed)?;
@@ -108,11 +103,7 @@ impl<D: Disk + Clone> SnapshotFile<D> {
             return Err(LogError::corrupt(name, 0, "the file is empty"));
         }
         if !front.starts_with(&MAGIC[..front.len().min(MAGIC.len())]) {
-            return Err(LogError::corrupt(
-                name,
-                0,
-                "this is not a backup, or its first bytes were overwritten",
-            ));
+            return Err(LogError::corrupt(name, 0, "this is not a backup (bad magic number)"));
         }
         let mut cluster = ClusterId([0; 16]);
         if let Some(id) = front.get(CLUSTER_AT..CLUSTER_AT + cluster.0.len()) {
@@ -123,7 +114,7 @@ impl<D: Disk + Clone> SnapshotFile<D> {
         let whole = header.file_bytes();
         if len != whole {
             let reason =
-                format!("the file has {len} bytes, and the complete backup has {whole}: copy it again");
+                format!("the file has {len} bytes, but the complete backup has {whole}; copy it again");
             return Err(LogError::corrupt(name, len.min(whole), reason));
         }
         Ok(SnapshotFile { disk: disk.clone(), file, name: name.to_owned(), header, cluster })
@@ -142,7 +133,7 @@ impl<D: Disk + Clone> SnapshotFile<D> {
         let len = disk.len(&file).map_err(failed)?;
         if header.meta.last != last || header.file_bytes() != len {
             let reason = format!(
-                "the snapshot has {len} bytes and ends with {}, which contradicts its header or its name",
+                "snapshot has {len} bytes and ends with {}, which contradicts its header or file name",
                 header.meta.last
             );
             return Err(LogError::corrupt(&name, len, reason));
@@ -160,7 +151,7 @@ impl<D: Disk + Clone> SnapshotFile<D> {
         self.cluster
     }
 
-    /// The name that identifies the content of the snapshot: two snapshots with the same name have the same bytes.
+    /// Identifies the contents: two snapshots with the same id have the same bytes.
     pub fn name(&self) -> SnapshotId {
         self.header.name()
     }
@@ -176,11 +167,11 @@ impl<D: Disk + Clone> SnapshotFile<D> {
     /// # Errors
     /// [`LogError::Corrupt`] if the disk no longer holds the bytes that were written; [`LogError::Io`].
     pub fn chunk(&self, number: u64) -> Result<Option<Bytes>, LogError> {
-        let Some((offset, len)) = self.header.place(number) else { return Ok(None) };
+        let Some((offset, len)) = self.header.chunk_range(number) else { return Ok(None) };
         let bytes = read_chunk(&self.disk, &self.file, offset, len)
             .map_err(|error| LogError::io("cannot read", &self.name, error))?;
         if number > 0 && self.header.check_chunk(self.cluster, number, &bytes).is_none() {
-            let reason = format!("the checksum of chunk {number} of the snapshot does not match");
+            let reason = format!("checksum mismatch in snapshot chunk {number}");
             return Err(LogError::corrupt(&self.name, offset, reason));
         }
         Ok(Some(bytes))
@@ -193,7 +184,7 @@ impl<D: Disk + Clone> SnapshotFile<D> {
     pub fn check(&self) -> Result<(), LogError> {
         let (mut number, mut check) = (1, 0);
         while let Some(chunk) = self.chunk(number)? {
-            check = chain(check, &chunk);
+            check = extend_checksum(check, &chunk);
             number += 1;
         }
         self.verify_checksum(check)
@@ -204,7 +195,7 @@ impl<D: Disk + Clone> SnapshotFile<D> {
         if check == self.header.check {
             return Ok(());
         }
-        Err(LogError::corrupt(&self.name, 0, "the chunks of the snapshot do not match its header"))
+        Err(LogError::corrupt(&self.name, 0, "snapshot chunks do not match the header"))
     }
 
     /// Returns a reader for the state machine's data in this snapshot. The reader verifies the checksum of each chunk of the file before it returns
@@ -216,12 +207,17 @@ impl<D: Disk + Clone> SnapshotFile<D> {
 
 /// Reads the state of a snapshot from beginning to end. An error of kind `InvalidData` means damage and holds the
 /// [`LogError`].
-#[derive(Debug)]
 pub struct SnapshotReader<D: Disk> {
     file: SnapshotFile<D>,
     next: u64,
     rest: Bytes,
     check: u32,
+}
+
+impl<D: Disk> std::fmt::Debug for SnapshotReader<D> {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_struct("SnapshotReader").field("file", &self.file.name).finish_non_exhaustive()
+    }
 }
 
 impl<D: Disk + Clone> std::io::Read for SnapshotReader<D> {
@@ -234,7 +230,7 @@ impl<D: Disk + Clone> std::io::Read for SnapshotReader<D> {
             let Some(chunk) = chunk else {
                 return self.file.verify_checksum(self.check).map(|()| 0).map_err(damaged);
             };
-            self.check = chain(self.check, &chunk);
+            self.check = extend_checksum(self.check, &chunk);
             self.rest = chunk.slice(CHUNK_HEADER_BYTES..);
             self.next += 1;
         }
@@ -260,7 +256,7 @@ impl Header {
     }
 
     /// The file offset and the length of chunk `number` of the snapshot. The length includes the chunk's length field and checksum.
-    pub(crate) fn place(&self, number: u64) -> Option<(u64, usize)> {
+    pub(crate) fn chunk_range(&self, number: u64) -> Option<(u64, usize)> {
         if number == 0 {
             return Some((0, self.header_len as usize));
         }
@@ -277,14 +273,15 @@ impl Header {
 
     /// Checks one chunk of the snapshot and returns its payload; `None` if the length or the checksum of the chunk is wrong.
     pub(crate) fn check_chunk(&self, cluster: ClusterId, number: u64, chunk: &Bytes) -> Option<Bytes> {
-        let (_, len) = self.place(number)?;
+        let (_, len) = self.chunk_range(number)?;
         if chunk.len() != len || number == 0 {
             return None;
         }
         let mut header = &chunk[..CHUNK_HEADER_BYTES];
         let content = chunk.slice(CHUNK_HEADER_BYTES..);
         let stored = (header.get_u32_le() as usize, header.get_u32_le());
-        (stored == (content.len(), chunk_check(cluster, self.meta.last, number, &content))).then_some(content)
+        (stored == (content.len(), chunk_checksum(cluster, self.meta.last, number, &content)))
+            .then_some(content)
     }
 
     pub(crate) fn encode(&self, options: &SnapshotOptions) -> Bytes {
@@ -297,11 +294,10 @@ impl Header {
         out.put_u32_le(self.chunk_bytes);
         out.put_u64_le(self.content_bytes);
         out.put_u32_le(self.check);
-        let meta_len =
-            u32::try_from(self.meta.encoded_len()).expect("a membership has some thousand nodes at most");
+        let meta_len = u32::try_from(self.meta.encoded_len()).expect("a membership is bounded");
         out.put_u32_le(meta_len);
         self.meta.encode(&mut out);
-        assert!(out.len() + 4 <= self.header_len as usize, "the header has room for what it says");
+        assert!(out.len() + 4 <= self.header_len as usize, "the metadata fits in the header");
         out.put_bytes(0, self.header_len as usize - 4 - out.len());
         let checksum = crc32c::crc32c(&out);
         out.put_u32_le(checksum);
@@ -312,13 +308,13 @@ impl Header {
     pub(crate) fn decode(name: &str, bytes: &Bytes, options: &SnapshotOptions) -> Result<Header, LogError> {
         let damage = |reason: &str| LogError::corrupt(name, 0, reason);
         if bytes.len() < HEADER_FIXED_BYTES + 4 || !bytes.starts_with(MAGIC) {
-            return Err(damage("the file does not begin as a snapshot"));
+            return Err(damage("not a snapshot file"));
         }
         let (checked, mut checksum) = bytes.split_at(bytes.len() - 4);
         let mut fields = bytes.slice(MAGIC.len()..);
         let found = fields.get_u32_le();
         if crc32c::crc32c(checked) != checksum.get_u32_le() {
-            return Err(damage("the checksum of the snapshot's header does not match"));
+            return Err(damage("snapshot header checksum mismatch"));
         }
         if found > FORMAT_VERSION {
             return Err(LogError::NewerFormat { file: name.to_owned(), found, max: FORMAT_VERSION });
@@ -343,7 +339,7 @@ impl Header {
             && content_bytes <= MAX_CONTENT_BYTES
             && meta_len <= fields.len();
         if !is_valid {
-            return Err(damage("the header of the snapshot contradicts itself or is another group's"));
+            return Err(damage("snapshot header is inconsistent or belongs to another group"));
         }
         let meta = SnapshotMeta::decode(&mut fields.split_to(meta_len))
             .map_err(|error| damage(&format!("invalid snapshot metadata: {error}")))?;
@@ -364,7 +360,7 @@ impl Header {
         }
         let len = (&front[32..36]).get_u32_le() as usize;
         if !(HEADER_FIXED_BYTES..=MAX_HEADER_BYTES).contains(&len) {
-            return Err(LogError::corrupt(name, 0, "the file does not begin as a snapshot"));
+            return Err(LogError::corrupt(name, 0, "not a snapshot file"));
         }
         let header = read_chunk(disk, file, 0, len).map_err(failed)?;
         if header.len() < len {
@@ -377,19 +373,19 @@ impl Header {
 /// The length of the header for this metadata.
 pub(crate) fn header_len(meta: &SnapshotMeta) -> u32 {
     let len = (HEADER_FIXED_BYTES + meta.encoded_len() + 4).next_multiple_of(512);
-    assert!(len <= MAX_HEADER_BYTES, "a membership has some thousand nodes at most");
-    u32::try_from(len).expect("the bound fits 32 bits")
+    assert!(len <= MAX_HEADER_BYTES, "a membership is bounded");
+    u32::try_from(len).expect("the limit fits in 32 bits")
 }
 
 /// Computes the checksum of one chunk of a snapshot.
-pub(crate) fn chunk_check(cluster: ClusterId, last: EntryId, number: u64, content: &[u8]) -> u32 {
+pub(crate) fn chunk_checksum(cluster: ClusterId, last: EntryId, number: u64, content: &[u8]) -> u32 {
     let words = [last.term.0, last.index.0, number].map(u64::to_le_bytes);
     let seed = crc32c::crc32c_append(crc32c::crc32c(&cluster.0), words.as_flattened());
     crc32c::crc32c_append(seed, content)
 }
 
 /// Adds the length and the checksum of `chunk` to `check`, the running checksum over all chunks.
-pub(crate) fn chain(check: u32, chunk: &[u8]) -> u32 {
+pub(crate) fn extend_checksum(check: u32, chunk: &[u8]) -> u32 {
     crc32c::crc32c_append(check, &chunk[..CHUNK_HEADER_BYTES])
 }
 
@@ -435,7 +431,7 @@ const MAX_CONTENT_BYTES: u64 = 1 << 60;
 const HEADER_FIXED_BYTES: usize = 56;
 /// The offset of the cluster id in the header.
 const CLUSTER_AT: usize = 16;
-const ENDS_EARLY: &str = "the file ends within its header";
+const ENDS_EARLY: &str = "file ends within its header";
 const TAKEN: &str = ".taken";
 const RECEIVED: &str = ".received";
 const MAGIC: &[u8; 8] = b"QRTESNP\n";

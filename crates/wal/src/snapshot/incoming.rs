@@ -1,6 +1,6 @@
-//! A snapshot that arrives from a peer in chunks, in a temporary file. Each chunk is checked when it arrives. The
-//! chunks survive a restart, and only the missing ones are requested again. The file becomes a snapshot when the log
-//! installs it.
+//! Receives a snapshot from a peer, chunk by chunk, into a temporary file.
+//!
+//! Each chunk is verified on arrival. Chunks survive a restart, so an interrupted transfer resumes where it stopped. The file gets a snapshot's name when the log installs it.
 
 use std::io;
 
@@ -10,7 +10,7 @@ use quorate_raft::snapshot::{SnapshotId, SnapshotMeta};
 use crate::disk::Disk;
 use crate::error::LogError;
 use crate::log::read::read_chunk;
-use crate::snapshot::file::{Header, Origin, SNAPSHOT_DIR, SnapshotOptions, chain, file_name};
+use crate::snapshot::file::{Header, Origin, SNAPSHOT_DIR, SnapshotOptions, extend_checksum, file_name};
 
 /// An incomplete snapshot from a peer. There is at most one.
 #[derive(Debug)]
@@ -59,14 +59,14 @@ impl<D: Disk + Clone> IncomingSnapshot<D> {
     fn resume(&mut self, first: &Bytes) -> Result<(), LogError> {
         let failed = |error| LogError::io_or_full("cannot write", INCOMING_FILE, error);
         self.disk.write_at(&self.file, first, 0).map_err(failed)?;
-        while let Some((offset, len)) = self.header.place(self.next) {
+        while let Some((offset, len)) = self.header.chunk_range(self.next) {
             let chunk = read_chunk(&self.disk, &self.file, offset, len)
                 .map_err(|error| LogError::io("cannot read", INCOMING_FILE, error))?;
             if self.header.check_chunk(self.options.cluster, self.next, &chunk).is_none() {
                 break;
             }
             self.disk.write_at(&self.file, &chunk, offset).map_err(failed)?;
-            self.check = chain(self.check, &chunk);
+            self.check = extend_checksum(self.check, &chunk);
             self.next += 1;
         }
         Ok(())
@@ -96,10 +96,10 @@ impl<D: Disk + Clone> IncomingSnapshot<D> {
         if number != self.next || !whole {
             return Ok(false);
         }
-        let (offset, _) = self.header.place(number).expect("a chunk that was checked has its place");
+        let (offset, _) = self.header.chunk_range(number).expect("a verified chunk has an offset");
         let written = self.disk.write_at(&self.file, chunk, offset);
         written.map_err(|error| LogError::io_or_full("cannot write", INCOMING_FILE, error))?;
-        self.check = chain(self.check, chunk);
+        self.check = extend_checksum(self.check, chunk);
         self.next += 1;
         assert!(self.next <= self.chunks(), "there are no more chunks than the header says");
         Ok(true)
@@ -113,10 +113,10 @@ impl<D: Disk + Clone> IncomingSnapshot<D> {
     /// # Panics
     /// If a chunk is missing.
     pub fn finish(self) -> Result<SnapshotMeta, LogError> {
-        assert!(self.next == self.chunks(), "a snapshot is finished when all its chunks are there");
+        assert!(self.next == self.chunks(), "all chunks must have been received");
         if self.check != self.header.check {
             remove(&self.disk)?;
-            let reason = "the chunks of the snapshot do not match its header";
+            let reason = "snapshot chunks do not match the header";
             return Err(LogError::corrupt(INCOMING_FILE, 0, reason));
         }
         self.disk
@@ -126,8 +126,7 @@ impl<D: Disk + Clone> IncomingSnapshot<D> {
     }
 }
 
-/// Durably renames the completely received snapshot to its final name. From then on the install must be completed:
-/// after a crash, the next start completes it.
+/// Durably renames the completely received snapshot to its final name. From then on the install must be completed: after a crash, the next startup completes it.
 pub(crate) fn adopt<D: Disk>(disk: &D, meta: &SnapshotMeta) -> Result<(), LogError> {
     let failed = |error| LogError::io("cannot install", INCOMING_FILE, error);
     let name = file_name(meta.last, Origin::Received);

@@ -1,5 +1,4 @@
-//! Writes a snapshot of this node's own state: under a temporary name, synced, renamed, and the directory synced. A
-//! crash leaves the whole snapshot or none. The log is compacted only after [`SnapshotWriter::finish`] has returned.
+//! Writes a snapshot of this node's state atomically: a crash leaves either the whole snapshot or none. Compact the log only after [`SnapshotWriter::finish`] has returned.
 
 use std::io;
 
@@ -10,11 +9,11 @@ use crate::disk::Disk;
 use crate::error::LogError;
 use crate::format::segment::TMP_SUFFIX;
 use crate::snapshot::file::{
-    CHUNK_HEADER_BYTES, Header, MAX_CHUNK_BYTES, Origin, SNAPSHOT_DIR, SnapshotOptions, chain, chunk_check,
-    file_name, header_len,
+    CHUNK_HEADER_BYTES, Header, MAX_CHUNK_BYTES, Origin, SNAPSHOT_DIR, SnapshotOptions, chunk_checksum,
+    extend_checksum, file_name, header_len,
 };
 
-/// A snapshot that is being written. The state is written to it as a stream; at most one chunk is in memory.
+/// A snapshot being written. Stream the state into it through [`io::Write`], which buffers at most one chunk, and then call [`finish`](SnapshotWriter::finish).
 #[derive(Debug)]
 pub struct SnapshotWriter<D: Disk> {
     disk: D,
@@ -55,7 +54,7 @@ impl<D: Disk + Clone> SnapshotWriter<D> {
         let header = Header {
             header_len: header_len(&meta),
             meta,
-            chunk_bytes: u32::try_from(options.chunk_bytes).expect("the bound fits 32 bits"),
+            chunk_bytes: u32::try_from(options.chunk_bytes).expect("the limit fits in 32 bits"),
             content_bytes: 0,
             check: 0,
         };
@@ -112,14 +111,15 @@ impl<D: Disk + Clone> SnapshotWriter<D> {
         let number = self.chunks + 1;
         let content = &self.chunk[CHUNK_HEADER_BYTES..];
         let len = u32::try_from(content.len()).expect("a chunk is at most a few MiB");
-        let check = chunk_check(self.options.cluster, self.header.meta.last, number, content);
+        let check = chunk_checksum(self.options.cluster, self.header.meta.last, number, content);
         let mut header = &mut self.chunk[..CHUNK_HEADER_BYTES];
         header.put_u32_le(len);
         header.put_u32_le(check);
         self.header.content_bytes += u64::from(len);
-        let (offset, _) = self.header.place(number).expect("the chunk is counted in the length of the state");
+        let (offset, _) =
+            self.header.chunk_range(number).expect("the chunk is counted in the length of the state");
         self.disk.write_at(&self.file, &self.chunk, offset)?;
-        self.header.check = chain(self.header.check, &self.chunk);
+        self.header.check = extend_checksum(self.header.check, &self.chunk);
         self.chunks = number;
         self.chunk.truncate(CHUNK_HEADER_BYTES);
         Ok(())

@@ -1,12 +1,8 @@
-//! Creates the log of a new cluster, from the log of a cluster that has lost its quorum permanently, or from a backup.
+//! Creates the log of a new cluster from a backup, or from the log of a cluster that has permanently lost its quorum.
 //!
-//! All checksums include the id of the cluster. So the snapshot and the entries are read, checked and written again,
-//! as if they came from a peer, into an empty directory. The source directory does not change. The file NODE is written
-//! last: if a crash comes earlier, no node starts on the new directory.
+//! Every checksum depends on the cluster id, so the snapshot and entries are verified and rewritten into an empty directory. The source is not modified. `NODE` is written last, so no node can start from an incomplete copy.
 //!
-//! The new log ends with the founding entry, which holds the new members. Every older membership in the copy is replaced by the
-//! new members too. Otherwise a joining node would refuse the log, because the step from the old members to the new ones is not a
-//! valid membership change.
+//! The new log ends with an entry that holds the new membership. All earlier memberships are replaced by it too; otherwise a joining node would reject the log, because the step from the old members to the new ones is not a legal change.
 
 use std::io;
 use std::sync::Arc;
@@ -28,7 +24,7 @@ use crate::snapshot::file::{SnapshotFile, SnapshotOptions};
 use crate::snapshot::incoming;
 use crate::snapshot::writer::SnapshotWriter;
 
-/// The data with which the new cluster begins.
+/// Describes the cluster that [`bootstrap_from_log`] or [`bootstrap_from_backup`] creates.
 #[derive(Clone, Debug)]
 pub struct BootstrapPlan {
     /// The id of the new cluster, and its first node.
@@ -63,7 +59,7 @@ pub fn bootstrap_from_log<S: Disk + Clone, T: Disk + Clone>(
     target: &T,
     plan: &BootstrapPlan,
 ) -> Result<(), LogError> {
-    assert!(stored.damaged.is_empty() && stored.snapshot_lost.is_none(), "only a whole log is copied");
+    assert!(stored.damaged.is_empty() && stored.snapshot_lost.is_none(), "the source log must be intact");
     let mut new = NewLog::create(target, plan)?;
     if let Some(meta) = &stored.snapshot {
         let cluster = source.options.cluster;
@@ -75,7 +71,7 @@ pub fn bootstrap_from_log<S: Disk + Clone, T: Disk + Clone>(
     while new.log.last() < source.last() {
         let from = new.log.last().index.next();
         let read_plan = source.plan(from, source.last().index, MAX_COPY_BYTES);
-        let read_plan = read_plan.expect("the log holds all between its snapshot and its end");
+        let read_plan = read_plan.expect("the source contains every entry after its snapshot");
         let mut entries = read_plan.read(source.disk())?;
         for entry in &mut entries {
             if let Payload::Membership(members) = &mut entry.payload {
@@ -84,7 +80,7 @@ pub fn bootstrap_from_log<S: Disk + Clone, T: Disk + Clone>(
         }
         new.write(WriteRequest { entries: &entries, ..EMPTY })?;
     }
-    assert!(new.log.last() == source.last(), "all that the source holds is there");
+    assert!(new.log.last() == source.last(), "all entries were copied");
     new.finish()
 }
 
@@ -131,7 +127,7 @@ impl<'a, T: Disk + Clone> NewLog<'a, T> {
         let (log, found) = Log::open(DataDir::open(target.clone())?, options)?;
         assert!(
             found.last == EntryId::ZERO && found.snapshot.is_none(),
-            "the new cluster begins in an empty directory"
+            "the target directory must be empty"
         );
         Ok(NewLog { target, plan, log, number: WriteNumber(0) })
     }
@@ -140,7 +136,7 @@ impl<'a, T: Disk + Clone> NewLog<'a, T> {
     fn members(&self) -> &'a Arc<Membership> {
         match &self.plan.entry.payload {
             Payload::Membership(members) => members,
-            Payload::Noop | Payload::Command(_) => panic!("the new cluster begins with its members"),
+            Payload::Noop | Payload::Command(_) => panic!("the plan's entry must be a membership"),
         }
     }
 
@@ -171,12 +167,12 @@ impl<'a, T: Disk + Clone> NewLog<'a, T> {
         self.write(WriteRequest { hard_state: Some(hard_state), install: Some(meta), ..EMPTY })
     }
 
-    /// Appends the entry with the new members. Writes the file NODE last, so that no node starts on an incomplete directory.
+    /// Appends the entry with the new members. Writes `NODE` last, so that no node starts on an incomplete directory.
     fn finish(mut self) -> Result<(), LogError> {
         let BootstrapPlan { owner, incarnation, hard_state, entry, .. } = self.plan;
         let last = self.log.last();
-        assert!(entry.id.index == last.index.next(), "the new members follow all that there is");
-        assert!(entry.id.term > last.term, "the new members are of a term that nobody has seen");
+        assert!(entry.id.index == last.index.next(), "the plan's entry must follow the last entry");
+        assert!(entry.id.term > last.term, "the plan's entry must have a new term");
         assert!(entry.id.term == hard_state.term, "the term of the node is that of its last entry");
         let entries = std::slice::from_ref(entry);
         self.write(WriteRequest { hard_state: Some(*hard_state), entries, ..EMPTY })?;

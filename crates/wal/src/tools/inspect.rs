@@ -1,4 +1,4 @@
-//! Inspects the log of a stopped node without a lock and without a change, for `quorate log inspect`.
+//! Inspects a stopped node's data directory for `quorate log inspect`, without locking or modifying it.
 
 use std::fmt;
 
@@ -40,13 +40,13 @@ pub struct Finding {
 pub enum FindingState {
     /// The inspected part of the log is intact.
     Good,
-    /// A torn tail after a crash; the next start removes it.
+    /// A torn tail after a crash; the next startup removes it.
     Torn,
-    /// Limited damage: the node starts and gets the lost data from its peers.
+    /// The node can start, and will repair the damage from its peers.
     Repairable,
-    /// Damage that prevents a start.
+    /// The node cannot start.
     Damaged,
-    /// A newer version wrote the file. Nothing is damaged, but this program cannot read it.
+    /// A newer version wrote the file. Nothing is damaged, but this binary cannot read it.
     Newer,
 }
 
@@ -69,7 +69,7 @@ pub struct Totals {
     pub repairables: u64,
     /// The number of findings that are [`FindingState::Damaged`].
     pub damages: u64,
-    /// How often the inspection could not read a file because a newer version of the program wrote it ([`FindingState::Newer`]).
+    /// The number of files in a newer format ([`FindingState::Newer`]).
     pub newer: u64,
     /// The highest feature level of the snapshots; 0 if there are none.
     pub level: Level,
@@ -166,7 +166,7 @@ impl Inspection<'_> {
             }
             Err(LogError::NewerFormat { file, found, .. }) => {
                 self.totals.newer += 1;
-                let what = format!("has the newer format {found}: look at it with a newer version");
+                let what = format!("has the newer format version {found}; inspect it with a newer binary");
                 self.report(&file, 0, FindingState::Newer, what);
                 Ok(None)
             }
@@ -182,18 +182,18 @@ impl Inspection<'_> {
                 self.report(NODE_FILE, 0, FindingState::Good, what);
             }
             Some(None) => {
-                let what = "the file is missing: the id and the incarnation of the node are lost";
+                let what = "file is missing, so the node's id and incarnation are unknown";
                 self.report(NODE_FILE, 0, FindingState::Damaged, what.to_owned());
             }
             None => {}
         }
         match self.report_error(identity::peers_body(disk))? {
             Some(Some(peers)) => {
-                let what = format!("{} peers met", peers.len() / identity::PEER_LEN);
+                let what = format!("{} known peers", peers.len() / identity::PEER_LEN);
                 self.report(PEERS_FILE, 0, FindingState::Good, what);
             }
             Some(None) => {
-                let what = "the file is missing: the known incarnations of the peers are lost";
+                let what = "file is missing, so the incarnations of the peers are unknown";
                 self.report(PEERS_FILE, 0, FindingState::Damaged, what.to_owned());
             }
             None => {}
@@ -205,18 +205,18 @@ impl Inspection<'_> {
         let found = self.report_error(Manifest::read_any(disk))?;
         if let Some(Some(manifest)) = found {
             let what = format!(
-                "the log of cluster {}, from segment {} on",
+                "log of cluster {}, starting at segment {}",
                 manifest.cluster, manifest.first_segment
             );
             self.report(MANIFEST_FILE, 0, FindingState::Good, what);
             self.owner = Some((manifest.cluster, manifest.group));
         } else if found.is_some() {
-            self.report(MANIFEST_FILE, 0, FindingState::Damaged, "the file is missing".to_owned());
+            self.report(MANIFEST_FILE, 0, FindingState::Damaged, "file is missing".to_owned());
         }
         Ok(found.flatten())
     }
 
-    /// Reports where the log ended at the last clean shutdown, according to the file CLOSED.
+    /// Reports where the log ended at the last clean shutdown, according to `CLOSED`.
     fn shutdown_record<D: Disk>(&mut self, disk: &D) -> Result<(), LogError> {
         let (found, warning) = self.report_error(ShutdownRecord::read(disk))?.flatten().unzip();
         if let Some(Warning { file, offset, reason: what }) = warning.flatten() {
@@ -248,7 +248,7 @@ impl Inspection<'_> {
         let Some((cluster, group)) = self.owner else { return Ok(()) };
         let base = manifest.map_or(EntryId::ZERO, |manifest| manifest.base);
         let (closed, durable_prefix) = (self.closed, self.durable_prefix);
-        let expected = RecoveryOptions {
+        let options = RecoveryOptions {
             cluster,
             group,
             max_window_bytes: 0,
@@ -257,11 +257,11 @@ impl Inspection<'_> {
             durable_prefix,
             allow_damage: true,
         };
-        let Some(recovered) = self.report_error(replay_segments(disk, expected, segments))? else {
+        let Some(recovered) = self.report_error(replay_segments(disk, options, segments))? else {
             return Ok(());
         };
         if let Some(closed) = closed {
-            self.report_error(closed.check(&recovered.shutdown_record(expected)))?;
+            self.report_error(closed.check(&recovered.shutdown_record(options)))?;
         }
         let index = &recovered.replay.index;
         let snapshots = SnapshotOptions { cluster, group, chunk_bytes: 1, max_level: Level::MAX };
@@ -274,13 +274,13 @@ impl Inspection<'_> {
         let file = segment_name(recovered.end.segment);
         for id in index.damaged().filter(|id| id.index > covered) {
             self.totals.lost_entries += 1;
-            let what = format!("entry {id} is lost here: a peer may still have its bytes");
-            // Each lost entry needs its own finding. So do not use the method `report`, which reports each file and offset only once.
+            let what = format!("entry {id} is lost on this node; a peer may have a copy");
+            // Bypass `report`, which would merge these findings because they share a file and offset.
             let state = FindingState::Repairable;
             (self.on_finding)(&Finding { file: SEGMENT_DIR.to_owned(), offset: 0, what, state });
         }
         let hard_state = show_hard_state(recovered.replay.hard_state);
-        let what = format!("the log ends: last entry {}, {hard_state}", index.last());
+        let what = format!("end of log: last entry {}, {hard_state}", index.last());
         self.report(&file, recovered.end.offset, FindingState::Good, what);
         Ok(())
     }
@@ -308,9 +308,8 @@ impl Inspection<'_> {
             let (bytes, chunks) = (found.name().bytes, found.chunks() - 1);
             let level = found.meta().level;
             self.totals.level = self.totals.level.pointwise_max(level);
-            let what = format!(
-                "a snapshot up to entry {last}: {bytes} bytes, its state in {chunks} chunks, feature level {level}"
-            );
+            let what =
+                format!("snapshot up to entry {last}: {bytes} bytes, {chunks} chunks, feature level {level}");
             self.report(&name, 0, FindingState::Good, what);
         }
         Ok(())
@@ -322,18 +321,13 @@ impl Inspection<'_> {
         self.totals.segments += 1;
         let header = bytes.first_chunk::<SECTOR>().map(|sector| SegmentHeader::decode(&file, sector));
         let Some(header) = header else {
-            self.report(
-                &file,
-                0,
-                FindingState::Damaged,
-                "the file is shorter than a segment's header".to_owned(),
-            );
+            self.report(&file, 0, FindingState::Damaged, "file is shorter than a segment header".to_owned());
             return Ok(());
         };
         let Some(header) = self.report_error(header)? else { return Ok(()) };
         let hard_state = show_hard_state(header.hard_state);
         let what = format!(
-            "segment {} of cluster {}, {} bytes, after entry {}, from batch {} on, {hard_state}",
+            "segment {} of cluster {}, {} bytes, after entry {}, first batch {}, {hard_state}",
             header.segment, header.cluster, header.len, header.previous, header.batch
         );
         self.report(&file, 0, FindingState::Good, what);
@@ -355,7 +349,7 @@ impl Inspection<'_> {
                     at = batch.end;
                 }
                 Scanned::Seal(next) => {
-                    let what = format!("the log goes on in {}", segment_name(next));
+                    let what = format!("the log continues in {}", segment_name(next));
                     return self.report(segment.file, at as u64, FindingState::Good, what);
                 }
                 Scanned::BrokenBatch(broken) => {
@@ -388,7 +382,7 @@ impl Inspection<'_> {
             return None;
         }
         if is_last && tail::classify(segment, at, broken, self.durable_prefix).is_ok() {
-            let what = format!("{}; the next start truncates the log here", broken.reason);
+            let what = format!("{}; the next startup truncates the log here", broken.reason);
             self.report(segment.file, at as u64, FindingState::Torn, what);
             return None;
         }
@@ -415,7 +409,7 @@ impl Inspection<'_> {
             })
             .collect();
         let what = format!(
-            "batch {}, {} bytes, entries [{}], all before {}:{} durable",
+            "batch {}, {} bytes, entries [{}], durable up to {}:{}",
             batch.header.number,
             batch.end - at,
             runs.join(", "),
@@ -446,7 +440,7 @@ fn show_record(record: &Record, mut body: &[u8]) -> String {
             let hard_state = take_hard_state(&mut body).map(show_hard_state);
             return format!("hard state {}", hard_state.as_deref().unwrap_or("out of range"));
         }
-        RecordKind::HardState => "hard state with a wrong length",
+        RecordKind::HardState => "hard state with the wrong length",
         RecordKind::Noop => "no-op",
         RecordKind::Command => "command",
         RecordKind::Membership => "membership",
@@ -461,6 +455,6 @@ fn show_record(record: &Record, mut body: &[u8]) -> String {
 
 fn show_hard_state(HardState { term, vote, rolled_back }: HardState) -> String {
     let vote = vote.map_or_else(|| "none".to_owned(), |node| node.to_string());
-    let rolled_back = if rolled_back { ", behind: its directory is an older copy" } else { "" };
+    let rolled_back = if rolled_back { ", rolled back" } else { "" };
     format!("{term}, vote {vote}{rolled_back}")
 }

@@ -1,5 +1,4 @@
-//! Tests of which node should lead (thesis 6.2 and 3.10). A leader hands over if it is reachable but serves badly, or if another voter has a higher
-//! priority. The old leader does not take the leadership back at once.
+//! Tests of which node should lead (thesis 6.2 and 3.10). A leader hands over if it is reachable but serves badly, or if another voter has a higher priority. The old leader does not take leadership back immediately.
 
 use quorate_raft::entry::{Entry, HardState, Membership};
 use quorate_raft::membership::Change;
@@ -60,8 +59,7 @@ fn stepped_down(cluster: &Cluster, number: u64) -> Vec<&'static str> {
     cluster.node(number).events.iter().filter_map(reason).collect()
 }
 
-/// A leader transfers the leadership if its disk works but is far slower than the disks of the followers. Otherwise clients would wait for the slow
-/// disk, even for entries that are already committed. Known bug T82.
+/// A leader transfers leadership if its disk works but is far slower than the disks of the followers. Otherwise clients would wait for the slow disk, even for entries that are already committed. Known bug T82.
 #[test]
 fn s6_2_a_leader_whose_disk_is_slower_than_the_others_hands_over_and_does_not_come_back() {
     let mut cluster = led_by_one();
@@ -75,8 +73,7 @@ fn s6_2_a_leader_whose_disk_is_slower_than_the_others_hands_over_and_does_not_co
     assert_eq!((cluster.leaders(), cluster.raft(1).term()), (leaders, term), "and it stays so");
 }
 
-/// Regression test: a leader must not send a due heartbeat after it has stepped down in the same turn. Here the leader steps down at once because its
-/// removal is committed, its disk is slow, and a successor is up to date.
+/// Regression test: a leader must not send a due heartbeat after it has stepped down in the same turn. Here the leader steps down immediately because its removal is committed, its disk is slow, and a successor is up to date.
 #[test]
 fn s4_2_2_a_leader_that_is_removed_gives_way_and_beats_no_more() {
     let mut cluster = led_by_one();
@@ -118,7 +115,7 @@ fn s6_2_where_all_disks_are_slow_nobody_moves() {
     assert!(gave_way(&cluster, 1).is_empty());
 }
 
-/// A leader must keep the leadership if its disk is slow only for a short time. Known bug T93.
+/// A leader must keep leadership if its disk is slow only for a short time. Known bug T93.
 #[test]
 fn s6_2_a_disk_that_is_slow_now_and_then_is_no_reason() {
     let mut cluster = led_by_one();
@@ -210,7 +207,7 @@ fn s3_10_the_leadership_moves_to_the_fit_voter_of_the_highest_priority() {
     assert_eq!(cluster.leaders(), [3]);
 }
 
-/// A voter that lacks entries or has a slow disk does not take over the leadership, even if it has the highest priority.
+/// A voter that lacks entries or has a slow disk does not take over leadership, even if it has the highest priority.
 #[test]
 fn s3_10_priority_alone_makes_nobody_fit() {
     let mut cluster = of_priorities([50, 50, 100]);
@@ -282,7 +279,7 @@ fn s3_4_the_only_voter_leads_whatever_its_priority() {
     assert_eq!(cluster.leaders(), [1]);
 }
 
-/// If a leader's disk fails again and again, with healthy times in between, the node avoids the leadership for longer each time.
+/// If a leader's disk fails repeatedly, with healthy times in between, the node avoids leadership for longer each time.
 #[test]
 fn s6_2_who_gives_way_again_soon_rests_longer() {
     let mut cluster = of_priorities([100, 50, 50]);

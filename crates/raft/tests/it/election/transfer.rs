@@ -84,7 +84,7 @@ fn s3_10_a_transfer_that_comes_to_nothing_ends_after_an_election_timeout() {
     assert_eq!(cluster.raft(1).commit_index(), cluster.raft(1).last().index);
 }
 
-/// A request for an impossible leadership transfer is refused at once, and the refusal gives the reason. Known bug T12.
+/// A request for an impossible leadership transfer is refused immediately, and the refusal gives the reason. Known bug T12.
 #[test]
 fn s3_10_a_transfer_that_cannot_be_is_refused_with_the_reason() {
     let refused = |cluster: &mut Cluster, from: u64, to: Option<u64>| {
@@ -122,8 +122,7 @@ fn s3_10_a_successor_is_chosen_among_those_that_are_heard() {
     assert_eq!(cluster.leaders(), [3]);
 }
 
-/// The target of a leadership transfer is currently not allowed to vote, so it cannot take over. It reports this to the leader at once. Otherwise the
-/// leader would wait for a whole election timeout, and accept no proposals during that time.
+/// The target of a leadership transfer is currently not allowed to vote, so it cannot take over. It reports this to the leader immediately. Otherwise the leader would wait for a whole election timeout, and accept no proposals during that time.
 #[test]
 fn a_successor_that_may_not_vote_answers_the_leader() {
     let mut cluster = led_by_one();

@@ -222,9 +222,7 @@ fn a_lost_entry_that_a_dead_node_may_hold_keeps_everybody_from_leading() {
     assert!(serves(&mut cluster, 400));
 }
 
-/// Regression test: a leader needed the acknowledgements of a node with a lost snapshot to commit, and that node needed a newer snapshot
-/// from the leader. Both waited for ever. Now the node's repair request tells the leader which entries the lost snapshot covered. (Found by
-/// the simulator with seeds 1795420000000780 and 1795430000000915.)
+/// Regression test: a leader needed the acknowledgements of a node with a lost snapshot to commit, and that node needed a newer snapshot from the leader. Both waited forever. Now the node's repair request tells the leader which entries the lost snapshot covered. (Found by the simulator with seeds 1795420000000780 and 1795430000000915.)
 #[test]
 fn a_lost_state_tells_what_is_committed() {
     let mut cluster = three(&[1; 4]);
@@ -276,8 +274,7 @@ fn a_lost_state_commits_nothing_with_a_node_that_is_behind() {
     assert!(commit(7) < Index(4));
 }
 
-/// Repair requests must not use up the bandwidth that replication needs. If a node with damaged entries gets no answers, it sends its requests less
-/// and less often. Each request goes to one peer and asks for a limited number of entries. Known bug T91.
+/// Repair requests must not use up the bandwidth that replication needs. If a node with damaged entries gets no responses, it sends its requests less and less often. Each request goes to one peer and asks for a limited number of entries. Known bug T91.
 #[test]
 fn questions_without_answers_become_rare() {
     let mut cluster = three(&[1; 600]);

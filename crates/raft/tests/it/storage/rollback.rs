@@ -30,7 +30,7 @@ fn restored() -> Cluster {
     cluster
 }
 
-/// Builds a heartbeat that says that the receiver has acknowledged the entry `last_acked`. Its keyed hash is valid, because all test nodes use the key 0.
+/// Builds a heartbeat that says that the receiver has acknowledged the entry `last_acked`. Its MAC is valid, because all test nodes use the key 0.
 fn heartbeat_naming(commit: u64, last_acked: EntryId) -> Message {
     let (commit, mac) = (Index(commit), mac(0, [last_acked.term.0, 0]));
     Message::Heartbeat { commit, round: 90, requests_lease: false, last_acked, mac, rollback: None }
@@ -306,9 +306,7 @@ fn a_node_that_its_peers_call_an_older_copy_is_behind() {
     assert!(!cluster.raft(2).is_rolled_back());
 }
 
-/// A heartbeat can claim that a node has lost acknowledged entries. The node believes the claim only if the heartbeat also returns a keyed hash
-/// (seal) that the node sent to the leader earlier. Without this check, a hostile member could forge such claims and stop all nodes from voting.
-/// Known bug Q07.
+/// A heartbeat can claim that a node has lost acknowledged entries. The node believes the claim only if the heartbeat also returns a MAC (seal) that the node sent to the leader earlier. Without this check, a hostile member could forge such claims and stop all nodes from voting. Known bug Q07.
 #[test]
 fn a_loss_is_believed_only_with_the_seal_of_this_node() {
     let mut cluster = Cluster::new(3);
@@ -332,9 +330,8 @@ fn a_loss_is_believed_only_with_the_seal_of_this_node() {
     assert!(cluster.raft(2).is_rolled_back());
 }
 
-/// A node reports a data loss, and the leader answers with the entry up to which the node must catch up. The node clears its `rolled_back` flag only if
-/// all of these are true:
-/// - The answer belongs to the node's latest report.
+/// A node reports a data loss, and the leader answers with the entry up to which the node must catch up. The node clears its `rolled_back` flag only if all of these are true:
+/// - The response belongs to the node's latest report.
 /// - The node holds that entry, and knows that it is committed.
 #[test]
 fn only_the_answer_to_its_own_loss_ends_it() {

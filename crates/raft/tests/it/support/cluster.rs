@@ -118,7 +118,7 @@ pub(crate) struct Node {
 /// A test cluster: the nodes, the network between them, and the history for the safety checks.
 pub(crate) struct Cluster {
     pub(crate) nodes: BTreeMap<NodeId, Node>,
-    /// Messages under way, oldest first.
+    /// Messages in progress, oldest first.
     pub(crate) network: VecDeque<Envelope>,
     /// Nodes whose writes are carried out only by [`Cluster::persist`].
     pub(crate) slow_disks: BTreeSet<NodeId>,

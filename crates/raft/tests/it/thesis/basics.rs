@@ -480,7 +480,7 @@ fn s3_8_a_vote_and_an_acknowledgement_wait_for_the_disk() {
 
     let request = Message::AppendRequest { prev: last, entries: vec![entry(1, 2)], commit: Index(0) };
     assert!(cluster.ask(1, 3, 1, request.clone()).is_empty());
-    // The repeated request adds nothing to write, but its acknowledgement waits for the write that is under way.
+    // The repeated request adds nothing to write, but its acknowledgement waits for the write that is in progress.
     assert!(cluster.ask(1, 3, 1, request).is_empty());
     cluster.persist(3, 1);
     assert_eq!(cluster.sent()[0].message, Message::AppendResponse { matched: Index(2) });

@@ -28,8 +28,7 @@ fn s6_2_a_leader_that_no_quorum_answers_steps_down() {
     assert!(leaders == [2] || leaders == [3], "those who hear each other go on: {leaders:?}");
 }
 
-/// A leader whose disk hangs gives up the leadership, because it can answer no client. In a cluster of two voters the leader stays, because
-/// the other voter is no quorum alone.
+/// A leader whose disk hangs gives up leadership, because it can answer no client. In a cluster of two voters the leader stays, because the other voter is no quorum alone.
 #[test]
 fn s6_2_a_leader_whose_own_disk_stands_makes_room_where_the_others_are_a_quorum() {
     let mut cluster = Cluster::new(3);
@@ -371,7 +370,7 @@ fn s10_2_2_a_leader_sends_on_before_earlier_messages_are_answered() {
     assert_eq!(cluster.raft(1).commit_index(), Index(4), "whatever order they come in");
 }
 
-/// Timestamps are the only clock for `apply`. They never fall, even if the leaders' clocks go backwards.
+/// Timestamps are the only clock for `apply`. They never decrease, even if the leaders' clocks go backwards.
 #[test]
 fn s6_3_timestamps_never_fall_along_the_log() {
     let mut cluster = Cluster::new(3);

@@ -255,8 +255,7 @@ fn a_snapshot_that_finds_no_room_leaves_nothing_behind() {
     }
 }
 
-/// The file PEERS grows with each new peer. On a full disk it stays unchanged, and the handshake is refused and
-/// repeated later.
+/// `PEERS` grows with each new peer. On a full disk it stays unchanged, and the handshake is refused and repeated later.
 #[test]
 fn a_peer_that_cannot_be_remembered_for_want_of_room_is_met_again_later() {
     let disk = sim();

@@ -101,7 +101,7 @@ fn several_writes_become_one_batch_and_the_last_number_is_attested() {
         repaired: &[],
         entries,
     };
-    // The first write removes the file CLOSED.
+    // The first write removes `CLOSED`.
     log.write(&[content(1, &first)]).unwrap();
     log.sync().unwrap();
     let before = disk.operations();
@@ -257,7 +257,7 @@ fn a_failed_read_at_a_start_is_not_called_damage() {
         repaired: &[],
         entries: &[],
     };
-    // Make the snapshot installation fail halfway: it has already given a new log segment its final name, but the file LOG does not refer to that segment yet.
+    // Make the snapshot installation fail halfway: it has already given a new log segment its final name, but `LOG` does not refer to that segment yet.
     disk.inject(Fault::SyncError, 3);
     assert!(matches!(log.write(&[install]), Err(LogError::Io { .. })));
     drop(log);

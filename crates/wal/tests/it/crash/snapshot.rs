@@ -262,8 +262,7 @@ fn a_crash_within_the_recovery_of_an_install_or_a_compaction_loses_nothing() {
     }
 }
 
-/// A failed write, sync or rename of a snapshot or of the file LOG stops the log, and the next start finds all
-/// durable data.
+/// A failed write, sync or rename of a snapshot or of `LOG` stops the log, and the next startup finds all durable data.
 #[test]
 fn rounds_of_failing_disks_and_crashes_keep_snapshot_and_log_together() {
     let mut snapshots = 0;

@@ -1,5 +1,4 @@
-//! Tests of the file `CLOSED`, which records where the log ended at a clean shutdown. With this file, a restarting node detects that the disk lost
-//! data while the node was stopped. If the file itself is lost, the log still opens, without this check.
+//! Tests of `CLOSED`, which records where the log ended at a clean shutdown. With this file, a restarting node detects that the disk lost data while the node was stopped. If the file itself is lost, the log still opens, without this check.
 
 use quorate_raft::types::{EntryId, NodeId};
 use quorate_sim::disk::SimDisk;
@@ -169,7 +168,7 @@ fn closed_is_durably_gone_before_the_first_change_and_not_before() {
         assert!(FILES.iter().all(|name| disk.contents(name).is_none()));
         open(&disk, SEGMENT_BYTES).unwrap();
     }
-    // The file CLOSED does not mention snapshots: a node may take one after the log was closed.
+    // `CLOSED` does not mention snapshots: a node may take one after the log was closed.
     let (_, disk) = stopped_twice();
     take(&disk, EntryId::new(1, 14), 100).unwrap();
     assert_eq!(open(&disk, SEGMENT_BYTES).unwrap().1.snapshot, Some(covers(EntryId::new(1, 14))));

@@ -312,7 +312,7 @@ fn a_sync_that_did_nothing_is_noticed_when_the_log_went_on() {
     assert!(noticed > 5, "{noticed}");
 }
 
-/// A refused start changes nothing on the disk: the next start is refused with the same message.
+/// A refused start changes nothing on the disk: the next startup is refused with the same message.
 #[test]
 fn a_refused_log_is_left_as_it_was_and_inspect_finds_the_same() {
     let (disk, _) = sound();

@@ -262,8 +262,7 @@ fn a_repaired_entry_is_served_and_stays_repaired_and_its_record_may_be_damaged_a
 
 /// A damaged batch that was once durable must never be removed as a torn tail (an unfinished last write), even after several restarts. Known bug Q26.
 ///
-/// Only a later batch or the file CLOSED proves that the damaged batch was durable. Both proofs can disappear: a restart removes the later batch if
-/// that batch is torn, and the first write after a restart removes CLOSED.
+/// Only a later batch or `CLOSED` proves that the damaged batch was durable. Both proofs can disappear: a restart removes the later batch if that batch is torn, and the first write after a restart removes CLOSED.
 #[test]
 fn a_damaged_batch_stays_damaged_when_the_proof_that_it_was_durable_is_gone() {
     for closed in [false, true] {

@@ -1,7 +1,7 @@
-//! Runs the golden scripts. Each file in `golden/` is a scenario with its expected output. The scripts run on the simulator's network, disk
+//! Runs the golden scripts. Each file in `golden/TOPIC/` is a scenario with its expected output. The scripts run on the simulator's network, disk
 //! and log, with the simulator's checks on. A script whose output contains `FAILED` never passes.
 //!
-//! `cargo xtask golden [FILE] [--update]` runs all scripts, or those whose names contain FILE. `--update` rewrites the outputs and prints
+//! `cargo xtask golden [FILE] [--update]` runs all scripts, or those whose paths contain FILE. `--update` rewrites the outputs and prints
 //! the changes. The options reach this test as `QUORATE_GOLDEN_FILE` and `QUORATE_GOLDEN_UPDATE`.
 
 use std::fs;
@@ -10,14 +10,11 @@ use std::path::PathBuf;
 use quorate_verify::golden;
 
 #[test]
-fn golden_scripts_give_the_output_that_they_name() {
+fn scripts_produce_their_expected_output() {
     let directory = PathBuf::from(env!("CARGO_MANIFEST_DIR")).join("golden");
-    let mut paths: Vec<PathBuf> = fs::read_dir(&directory)
-        .expect("the directory is there")
-        .map(|entry| entry.expect("it lists").path())
-        .collect();
+    let mut paths: Vec<PathBuf> = list(&directory).flat_map(|topic| list(&topic)).collect();
     paths.sort();
-    assert!(paths.len() >= 20, "the scripts are where they are looked for");
+    assert!(paths.len() >= 100, "the scripts were found");
     if let Some(wanted) = std::env::var("QUORATE_GOLDEN_FILE").ok().filter(|wanted| !wanted.is_empty()) {
         paths.retain(|path| path.to_string_lossy().contains(&wanted));
         assert!(!paths.is_empty(), "no script is called {wanted}");
@@ -39,7 +36,11 @@ fn golden_scripts_give_the_output_that_they_name() {
             }
         }
     }
-    assert!(differing.is_empty(), "these scripts differ from what happens: {differing:?}");
+    assert!(differing.is_empty(), "these scripts failed or have changed output: {differing:?}");
+}
+
+fn list(directory: &std::path::Path) -> impl Iterator<Item = PathBuf> + use<> {
+    fs::read_dir(directory).expect("open the directory").map(|entry| entry.expect("read the directory").path())
 }
 
 /// Prints up to 20 lines each of the expected and the actual output, from the first line that differs.

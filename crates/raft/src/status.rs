@@ -109,11 +109,11 @@ pub enum PeerState {
 }
 
 impl fmt::Display for Status {
-    /// Formats the status as one line. `n3 t2 follower  last 2:3 commit 3  leader n2` is node 3 in term 2, whose last entry has term 2 and index 3.
+    /// Formats the status as one line. `n3 t2 follower  last 2:3 commit 3  following n2` is node 3 in term 2, whose last entry has term 2 and index 3.
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{} {} {:<9} last {} commit {}", self.node, self.term, self.role, self.last, self.commit)?;
         if let Some(leader) = self.leader.filter(|leader| *leader != self.node) {
-            write!(f, "  leader {leader}")?;
+            write!(f, "  following {leader}")?;
         }
         if self.damaged_entries > 0 {
             write!(f, "  damaged {}", self.damaged_entries)?;

@@ -65,7 +65,7 @@ pub enum LogError {
     #[error("{0}")]
     LevelTooNew(LevelTooNew),
     /// A snapshot is intact, but the state machine cannot restore it, because another release wrote it or `restore` has a bug.
-    #[error("{file}: {reason} (the file itself is intact)")]
+    #[error("{file}: {reason} (nothing is wrong with the disk)")]
     StateUnreadable {
         /// The file name of the snapshot.
         file: String,

@@ -66,7 +66,7 @@ pub const MAX_ENGINE_LEVEL: u16 = 1;
 /// The cluster is at a feature level that this binary does not support.
 #[derive(Copy, Clone, PartialEq, Eq, Hash, Debug, thiserror::Error)]
 #[error(
-    "the cluster is at feature level {level}, but this binary supports at most {max_level}; start a newer binary (the data is intact)"
+    "the cluster is at feature level {level}, but this binary supports at most {max_level}; start a newer binary (nothing is wrong with the disk)"
 )]
 pub struct LevelTooNew {
     /// The feature level of the cluster.

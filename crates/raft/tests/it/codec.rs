@@ -80,7 +80,7 @@ fn encoded(envelope: &Envelope) -> Bytes {
 }
 
 #[test]
-fn what_was_encoded_decodes_to_the_same() {
+fn encoding_round_trips() {
     for envelope in envelopes() {
         assert_eq!(Envelope::decode(&mut encoded(&envelope)), Ok(envelope));
     }
@@ -97,7 +97,7 @@ fn what_was_encoded_decodes_to_the_same() {
 
 /// A command is never copied on its way from the socket to the log and the peers.
 #[test]
-fn a_command_is_a_slice_of_the_bytes_it_came_in() {
+fn decoding_does_not_copy_commands() {
     let bytes = encoded(&envelopes()[4]);
     let range = bytes.as_ptr_range();
     let Message::AppendRequest { entries, .. } =
@@ -112,7 +112,7 @@ fn a_command_is_a_slice_of_the_bytes_it_came_in() {
 
 /// Compares an encoded message with fixed bytes, because logs and peers of other versions depend on the format.
 #[test]
-fn the_form_never_changes_unnoticed() {
+fn encoding_is_stable() {
     let entry = Entry {
         id: EntryId::new(1, 2),
         timestamp_ms: 3,
@@ -133,7 +133,7 @@ fn the_form_never_changes_unnoticed() {
 }
 
 #[test]
-fn bytes_that_end_too_early_or_too_late_are_refused() {
+fn truncated_and_trailing_input_is_rejected() {
     for envelope in envelopes() {
         let bytes = encoded(&envelope);
         for len in 0..bytes.len() {
@@ -147,19 +147,19 @@ fn bytes_that_end_too_early_or_too_late_are_refused() {
 }
 
 #[test]
-fn values_that_cannot_be_are_refused_by_name() {
+fn invalid_fields_are_named() {
     let check = |position: usize, value: &[u8], what: &'static str| {
         let mut bytes = BytesMut::from(encoded(&envelopes()[2]));
         bytes[position..position + value.len()].copy_from_slice(value);
         assert_eq!(Envelope::decode(&mut bytes.freeze()), Err(DecodeError::Invalid(what)));
     };
-    check(0, &[0], "the format of an envelope");
-    check(1, &[99], "the kind of a message");
-    check(2, &[0; 8], "a node id");
-    check(18, &[255; 8], "a term");
-    check(34, &[255; 8], "an index");
-    check(42, &[2], "a boolean");
-    check(43, &[0], "the reason for an election");
+    check(0, &[0], "envelope format");
+    check(1, &[99], "message kind");
+    check(2, &[0; 8], "node id");
+    check(18, &[255; 8], "term");
+    check(34, &[255; 8], "index");
+    check(42, &[2], "boolean");
+    check(43, &[0], "campaign reason");
     let voters: [&[u8]; 4] = [
         &[0, 0, 0, 0, 0, 0],
         &[1, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0],
@@ -172,10 +172,7 @@ fn values_that_cannot_be_are_refused_by_name() {
     }
     let mut learner_votes = BytesMut::new();
     Membership { learners: [id(2)].into(), ..membership() }.encode(&mut learner_votes);
-    assert_eq!(
-        Membership::decode(&mut learner_votes.freeze()),
-        Err(DecodeError::Invalid("the set of learners"))
-    );
+    assert_eq!(Membership::decode(&mut learner_votes.freeze()), Err(DecodeError::Invalid("learner set")));
     let strangers = [
         Membership { promotions: [(id(3), None)].into(), ..membership() },
         Membership { promotions: [(id(4), Some(id(7)))].into(), ..membership() },
@@ -185,13 +182,13 @@ fn values_that_cannot_be_are_refused_by_name() {
         let mut bytes = BytesMut::new();
         said_of_strangers.encode(&mut bytes);
         let decoded = Membership::decode(&mut bytes.freeze());
-        assert_eq!(decoded, Err(DecodeError::Invalid("a membership")), "{said_of_strangers:?}");
+        assert_eq!(decoded, Err(DecodeError::Invalid("membership")), "{said_of_strangers:?}");
     }
 }
 
 /// A length that exceeds the received bytes is refused before memory is allocated. Otherwise this test would run out of memory.
 #[test]
-fn a_length_takes_no_memory_before_it_is_checked() {
+fn lengths_are_checked_before_allocation() {
     let mut bytes = BytesMut::from(encoded(&envelopes()[5]));
     let count = bytes.len() - 4;
     bytes[count..].copy_from_slice(&u32::MAX.to_le_bytes());
@@ -204,7 +201,7 @@ fn a_length_takes_no_memory_before_it_is_checked() {
 
 /// Corrupts encoded messages at random. Decoding must never panic, and if it succeeds, the result must encode to the same bytes.
 #[test]
-fn no_bytes_at_all_make_the_decoder_panic() {
+fn decoder_never_panics() {
     let mut rng = TestRng::new(1);
     let originals: Vec<Bytes> = envelopes().iter().map(encoded).collect();
     let mut decoded = 0;

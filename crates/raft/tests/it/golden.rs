@@ -40,7 +40,9 @@ fn scripts_produce_their_expected_output() {
 }
 
 fn list(directory: &std::path::Path) -> impl Iterator<Item = PathBuf> + use<> {
-    fs::read_dir(directory).expect("open the directory").map(|entry| entry.expect("read the directory").path())
+    fs::read_dir(directory)
+        .expect("open the directory")
+        .map(|entry| entry.expect("read the directory").path())
 }
 
 /// Prints up to 20 lines each of the expected and the actual output, from the first line that differs.

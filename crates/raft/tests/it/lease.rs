@@ -24,7 +24,7 @@ fn config(node: u64, leases: bool) -> Config {
 /// A cluster at time 0 in which the nodes in `with` have leases.
 fn cluster_of(count: u64, with: &[u64]) -> Cluster {
     let bootstrap = vec![Entry::bootstrap(Membership::from_voters((1..=count).map(id)))];
-    let mut cluster = Cluster::of_logs(
+    let mut cluster = Cluster::from_logs(
         (1..=count).map(|node| (config(node, with.contains(&node)), HardState::default(), bootstrap.clone())),
     );
     clocks(&mut cluster, 0);
@@ -61,7 +61,7 @@ fn is_leased(cluster: &mut Cluster, ms: u64) -> bool {
 }
 
 #[test]
-fn s6_4_1_a_read_is_answered_at_once_until_the_lease_ends_and_then_by_a_round() {
+fn s6_4_1_reads_fall_back_to_read_index_when_the_lease_expires() {
     let mut cluster = led_by_one();
     assert!(is_leased(&mut cluster, 1_000));
     assert!(is_leased(&mut cluster, 1_000 + LEASE_MS - 1));
@@ -76,7 +76,7 @@ fn s6_4_1_a_read_is_answered_at_once_until_the_lease_ends_and_then_by_a_round() 
 
 /// The lease starts when the heartbeat is sent, not when the response arrives: the peer's promise may have begun at any time in between.
 #[test]
-fn s6_4_1_the_lease_is_counted_from_the_sending_of_the_round() {
+fn s6_4_1_lease_starts_when_the_heartbeat_is_sent() {
     let mut cluster = led_by_one();
     clocks(&mut cluster, 2_000);
     cluster.step(1, Input::Tick { elapsed: 2, wall_ms: 0 });
@@ -91,7 +91,7 @@ fn s6_4_1_the_lease_is_counted_from_the_sending_of_the_round() {
 /// A peer promises not to vote for a certain time, but its clock may run faster than the leader's clock. So the leader's lease must be shorter than
 /// the promised time.
 #[test]
-fn s6_4_1_the_lease_is_shorter_than_the_promise_by_the_bound_on_drift() {
+fn s6_4_1_lease_allows_for_clock_drift() {
     let lease_us =
         |percent| LeaseConfig { promise_us: 0, max_clock_drift_percent: percent }.lease_us(1_000_000);
     assert_eq!(lease_us(1), 989_099);
@@ -133,7 +133,7 @@ fn s6_4_1_a_new_leader_reads_nothing_before_its_no_op_is_committed() {
 /// A node neither votes nor campaigns until its lease promise ends by the monotonic clock (thesis 4.2.3). This holds even if its election timer fires
 /// early, or an operator requests an election.
 #[test]
-fn s6_4_1_whoever_heard_a_leader_takes_part_in_no_election_until_its_promise_is_over() {
+fn s6_4_1_promise_forbids_voting_and_campaigning() {
     for (ms, is_free) in [(1_000 + PROMISE_MS - 1, false), (1_000 + PROMISE_MS, true)] {
         let mut cluster = led_by_one();
         cluster.cut(1);
@@ -169,7 +169,7 @@ fn s6_4_1_whoever_heard_a_leader_takes_part_in_no_election_until_its_promise_is_
 
 /// A restarted node does not vote for the length of a lease promise: the leader may still rely on a promise that the node forgot in the crash.
 #[test]
-fn s6_4_1_a_node_that_starts_votes_for_nobody_for_as_long_as_it_may_have_promised() {
+fn s6_4_1_restarted_node_waits_out_a_promise() {
     let mut cluster = led_by_one();
     cluster.crash(2);
     cluster.restart(2);
@@ -197,7 +197,7 @@ fn s6_4_1_a_node_that_starts_votes_for_nobody_for_as_long_as_it_may_have_promise
 ///
 /// See bug R36 in docs/known-bugs.md.
 #[test]
-fn s6_4_1_a_leader_that_hands_over_has_no_lease_until_newer_rounds_are_answered() {
+fn s6_4_1_transfer_revokes_the_lease_until_a_later_round() {
     let mut cluster = led_by_one();
     assert!(is_leased(&mut cluster, 1_010));
     cluster.cut(2);
@@ -221,7 +221,7 @@ fn s6_4_1_a_leader_that_hands_over_has_no_lease_until_newer_rounds_are_answered(
 /// The TimeoutNow of a failed leadership transfer arrives late and starts an election. Meanwhile, a voter has answered newer heartbeats, and so has
 /// promised again not to vote for another node. The voter keeps this promise.
 #[test]
-fn s6_4_1_an_old_word_to_a_successor_frees_nobody_who_heard_the_leader_since() {
+fn s6_4_1_stale_timeout_now_does_not_release_later_promises() {
     let mut cluster = led_by_one();
     cluster.step(1, Input::Transfer { ticket: 1, to: Some(id(2)) });
     let word = cluster.sent().into_iter().find(|sent| matches!(sent.message, Message::TimeoutNow { .. }));
@@ -251,7 +251,7 @@ fn s6_4_1_an_old_word_to_a_successor_frees_nobody_who_heard_the_leader_since() {
 
 /// A follower with leases turned off gives no promises, so its heartbeat responses do not count for the leader's lease.
 #[test]
-fn s6_4_1_only_answers_that_promise_something_count() {
+fn s6_4_1_only_responses_with_a_promise_count() {
     for (with, holds) in [(&[1, 2][..], true), (&[1][..], false), (&[2, 3][..], false)] {
         let mut cluster = cluster_of(3, with);
         clocks(&mut cluster, 1_000);
@@ -297,7 +297,7 @@ fn s6_4_1_a_single_voter_needs_nobodys_promise() {
 /// The leader computes its lease from the send times of heartbeat rounds, but stores only a limited number of these times. The lease must also work
 /// when the number of rounds is far above that limit.
 #[test]
-fn s6_4_1_two_thousand_rounds_in_a_lease_are_few_notes() {
+fn s6_4_1_recorded_rounds_are_bounded() {
     let mut cluster = led_by_one();
     for step in 0..2_000 {
         clocks(&mut cluster, 3_000 + step / 20);
@@ -310,7 +310,7 @@ fn s6_4_1_two_thousand_rounds_in_a_lease_are_few_notes() {
 }
 
 #[test]
-fn a_read_by_the_lease_gets_the_present_time() {
+fn lease_read_gets_the_current_timestamp() {
     let mut cluster = led_by_one();
     clock(&mut cluster, 1, 1_050);
     let mut raft = cluster.raft(1).clone();
@@ -322,7 +322,7 @@ fn a_read_by_the_lease_gets_the_present_time() {
 /// A successor that is given entries stands again in a later term, for which the transfer has not released it from its promise. (Found by the
 /// simulator with seed 1798283000001032.)
 #[test]
-fn a_successor_that_is_given_entries_keeps_its_promise() {
+fn successor_keeps_its_promise_after_catching_up() {
     let mut cluster = led_by_one();
     let prev = cluster.raft(2).last();
     cluster.ask(1, 2, 1, Message::TimeoutNow { round: 99 });

@@ -27,7 +27,7 @@ fn three_nodes_left_alone_elect_one_leader_and_commit() {
 /// Checks the safety properties of the thesis (figure 3.2) while messages are lost, repeated and reordered, links are cut, nodes crash and
 /// lose data that is not durable, disks and state machines are slow, and limits are tiny. Then all faults end, and the cluster must commit.
 #[test]
-fn nothing_is_lost_or_doubled_whatever_the_network_and_the_disks_do() {
+fn no_entry_is_lost_or_duplicated_under_random_faults() {
     let mut seen = [0; 7];
     for seed in 0..RUNS {
         let cluster = run(seed);
@@ -59,7 +59,7 @@ fn nothing_is_lost_or_doubled_whatever_the_network_and_the_disks_do() {
 
 /// The same seed gives the same run, to the last field of every node's state.
 #[test]
-fn a_seed_gives_the_same_run_again() {
+fn runs_are_deterministic() {
     for seed in 0..3 {
         let states = |cluster: &Cluster| -> Vec<_> {
             cluster.numbers().iter().map(|number| format!("{:?}", cluster.raft(*number))).collect()
@@ -73,12 +73,12 @@ fn run(seed: u64) -> Cluster {
     let mut rng = TestRng::new(seed);
     let count = [1, 2, 3, 3, 3, 4, 5, 5][rng.below(8)];
     let bootstrap = vec![Entry::bootstrap(Membership::from_voters((1..=count).map(id)))];
-    let mut cluster = Cluster::of_logs(
+    let mut cluster = Cluster::from_logs(
         (1..=count).map(|node| (random_config(node, &mut rng), HardState::default(), bootstrap.clone())),
     );
     cluster.slow_disks = cluster.numbers().into_iter().filter(|_| rng.below(2) == 0).map(id).collect();
     cluster.slow_appliers = cluster.numbers().into_iter().filter(|_| rng.below(2) == 0).map(id).collect();
-    let storm = Storm {
+    let faults = Faults {
         rollback_id: rng.below(30),
         repetition: rng.below(20),
         reordering: rng.below(50),
@@ -86,7 +86,7 @@ fn run(seed: u64) -> Cluster {
         cut: rng.below(2) * rng.below(6),
     };
     for step in 0..STEPS {
-        one_event(&mut cluster, &storm, &mut rng);
+        one_event(&mut cluster, &faults, &mut rng);
         if step % 64 == 0 {
             cluster.check_logs_match();
         }
@@ -110,7 +110,7 @@ fn random_config(node: u64, rng: &mut TestRng) -> Config {
 }
 
 /// The probability of each fault, in percent of messages or of events.
-struct Storm {
+struct Faults {
     rollback_id: usize,
     repetition: usize,
     reordering: usize,
@@ -118,12 +118,12 @@ struct Storm {
     cut: usize,
 }
 
-fn one_event(cluster: &mut Cluster, storm: &Storm, rng: &mut TestRng) {
+fn one_event(cluster: &mut Cluster, faults: &Faults, rng: &mut TestRng) {
     let numbers = cluster.numbers();
     let number = numbers[rng.below(numbers.len())];
     let other = numbers[rng.below(numbers.len())];
     match rng.below(100) {
-        0..55 => deliver_some(cluster, storm, rng),
+        0..55 => deliver_some(cluster, faults, rng),
         55..74 => cluster.step(number, Input::Tick { elapsed: 1, wall_ms: rng.next_u64() % 1_000 }),
         75..82 => {
             let inputs = (0..1 + rng.below(4)).map(|_| Input::Propose {
@@ -149,9 +149,9 @@ fn one_event(cluster: &mut Cluster, storm: &Storm, rng: &mut TestRng) {
             cluster.step(number, Input::Transfer { ticket: 0, to });
         }
         97 => cluster.step(number, Input::Campaign),
-        98 => crash_or_restart(cluster, storm, number, rng),
+        98 => crash_or_restart(cluster, faults, number, rng),
         _ => {
-            if rng.below(100) < storm.cut * 5 {
+            if rng.below(100) < faults.cut * 5 {
                 cluster.cuts.insert((id(number), id(other)));
             } else if rng.below(3) == 0 {
                 cluster.heal();
@@ -164,26 +164,26 @@ fn one_event(cluster: &mut Cluster, storm: &Storm, rng: &mut TestRng) {
     }
 }
 
-fn deliver_some(cluster: &mut Cluster, storm: &Storm, rng: &mut TestRng) {
+fn deliver_some(cluster: &mut Cluster, faults: &Faults, rng: &mut TestRng) {
     let len = cluster.network.len();
     if len == 0 {
         return;
     }
-    let position = if rng.below(100) < storm.reordering { rng.below(len) } else { 0 };
+    let position = if rng.below(100) < faults.reordering { rng.below(len) } else { 0 };
     let envelope = cluster.network.remove(position).expect("the place is there");
-    if rng.below(100) < storm.repetition {
+    if rng.below(100) < faults.repetition {
         cluster.network.push_back(envelope.clone());
     }
-    if rng.below(100) >= storm.rollback_id {
+    if rng.below(100) >= faults.rollback_id {
         cluster.deliver(envelope);
     }
 }
 
 /// Restarts a stopped node, or may crash a running one. In a crash, a random prefix of the pending writes still reaches the disk.
-fn crash_or_restart(cluster: &mut Cluster, storm: &Storm, number: u64, rng: &mut TestRng) {
+fn crash_or_restart(cluster: &mut Cluster, faults: &Faults, number: u64, rng: &mut TestRng) {
     if !cluster.node(number).up {
         cluster.restart(number);
-    } else if rng.below(100) < storm.crash * 15 {
+    } else if rng.below(100) < faults.crash * 15 {
         let node = cluster.nodes.get_mut(&id(number)).expect("the node exists");
         for _ in 0..rng.below(node.writes.len() + 1) {
             let write = node.writes.pop_front().expect("there are as many");

@@ -35,7 +35,7 @@ fn appends(prev: EntryId, entries: Vec<Entry>) -> Message {
 
 /// Regression test: a single message with a term of 2^62 made every later election impossible.
 #[test]
-fn a_term_that_no_elections_can_have_reached_is_refused() {
+fn implausibly_high_term_is_refused() {
     let last = EntryId::new(1, 10);
     for term in [1 << 41, 1 << 61, 1 << 62] {
         refused(term, &heartbeat(0, 1));
@@ -51,7 +51,7 @@ fn a_term_that_no_elections_can_have_reached_is_refused() {
 /// A node refuses messages whose term exceeds a limit. The limit grows with the wall clock and depends on nothing else. So a node that was offline
 /// accepts any term that the others have accepted. And a hostile member cannot pass the limit by raising the term in many small steps.
 #[test]
-fn the_highest_term_rises_with_time_and_leaves_room_for_elections() {
+fn term_limit_grows_with_time() {
     let wall_ms = 1_790_000_000_000;
     let heartbeat = heartbeat(0, 1);
     let highest = (wall_ms / 1_000) << 29;
@@ -65,7 +65,7 @@ fn the_highest_term_rises_with_time_and_leaves_room_for_elections() {
 
 /// Regression test: a message from a second leader of a term made the receiver panic with "a term has one leader".
 #[test]
-fn the_claim_to_lead_a_term_that_has_a_leader_is_refused() {
+fn second_leader_of_a_term_is_refused() {
     refused(
         1,
         &Message::Heartbeat {
@@ -83,7 +83,7 @@ fn the_claim_to_lead_a_term_that_has_a_leader_is_refused() {
 
 /// Regression test: an entry that conflicted with a committed entry made the receiver fail an assertion.
 #[test]
-fn a_log_that_contradicts_what_is_committed_is_refused() {
+fn conflicting_committed_entries_are_refused() {
     refused(2, &appends(EntryId::new(1, 4), vec![entry(2, 5)]));
     refused(2, &appends(EntryId::new(2, 4), vec![]));
     refused(2, &appends(EntryId::new(1, 9), vec![entry(2, 10), entry(2, 11)]));
@@ -119,7 +119,7 @@ fn a_membership_that_does_not_follow_from_the_one_before_is_refused() {
 
 /// The leader ignores responses that name entries or heartbeat rounds that it never sent.
 #[test]
-fn an_answer_that_claims_more_than_was_asked_is_refused() {
+fn ack_beyond_what_was_sent_is_refused() {
     for message in [
         Message::AppendResponse { matched: Index(11) },
         Message::AppendResponse { matched: Index(1 << 62) },
@@ -139,7 +139,7 @@ fn an_answer_that_claims_more_than_was_asked_is_refused() {
 #[test]
 fn a_forged_repair_request_commits_nothing() {
     let logs: [&[u64]; 5] = [&[1, 2, 2]; 5];
-    let mut cluster = Cluster::of_terms(&logs);
+    let mut cluster = Cluster::from_terms(&logs);
     let forged = Message::RepairRequest { wanted: vec![], lost_snapshot: Some(EntryId::new(2, 4)) };
     cluster.ask(2, 3, 2, forged.clone());
     assert_eq!(cluster.raft(3).commit_index(), Index(0), "a follower counts nothing");

@@ -42,9 +42,10 @@ pub(crate) fn count_event(env: &mut Env, event: &RaftEvent) {
         env.count("disk full: node paused");
     } else if *event == RaftEvent::WritesResumed {
         env.count("disk full: node resumed");
-    } else if matches!(event, RaftEvent::SteppedDown { reason, .. } if *reason == "its disk is full") {
+    } else if matches!(event, RaftEvent::SteppedDown { reason, .. } if *reason == "the disk is full") {
         env.count("disk full: leader stepped down");
-    } else if matches!(event, RaftEvent::SteppedDown { reason, .. } if reason.starts_with("it was removed")) {
+    } else if matches!(event, RaftEvent::SteppedDown { reason, .. } if reason.starts_with("this node was removed"))
+    {
         env.count("members: leader removed");
     } else if let RaftEvent::ClockSkew { exceeds_limit: is_off, .. } = event {
         env.count(if *is_off { "clock: skew detected" } else { "clock: skew resolved" });
@@ -65,8 +66,8 @@ pub(crate) fn admin_counter(is_transfer: bool, result: &AdminResult) -> &'static
 
 /// The reasons for which a leader steps down voluntarily, each with the name of its counter.
 const STEP_DOWN_REASONS: [(&str, &str); 4] = [
-    ("the own disk is slower than the others'", "stepped down: slow disk"),
-    ("the own disk has not answered for four election timeouts", "stepped down: stalled disk"),
-    ("entries do not arrive although heartbeats do", "stepped down: lost entries"),
-    ("a node of higher priority is fit to lead", "stepped down: lower priority"),
+    ("the local disk is slower than those of the peers", "stepped down: slow disk"),
+    ("the local disk has not responded for four election timeouts", "stepped down: stalled disk"),
+    ("heartbeats reach the followers but entries do not", "stepped down: lost entries"),
+    ("a healthy node has a higher priority", "stepped down: lower priority"),
 ];

@@ -20,7 +20,7 @@ pub fn kind(message: &Message) -> &'static str {
         Message::TimeoutNow { .. } => "timeout-now",
         Message::RepairRequest { .. } => "repair",
         Message::RepairResponse { .. } => "repair-response",
-        Message::VoteCatchUp { .. } => "donation",
+        Message::VoteCatchUp { .. } => "vote-catch-up",
     }
 }
 
@@ -57,20 +57,20 @@ pub fn details(message: &Message, format_entries: impl Fn(&[Entry]) -> String) -
             format!("prev {prev} [{}] commit {commit}", format_entries(entries))
         }
         Message::VoteCatchUp { prev, entries } => {
-            format!("refused; behind {prev} stands [{}]", format_entries(entries))
+            format!("prev {prev} [{}]", format_entries(entries))
         }
         Message::AppendResponse { matched } => format!("matched {matched}"),
         Message::AppendRejected { prev, hint } => format!("prev {prev} hint {hint}"),
         Message::Heartbeat { commit, round, rollback: None, .. } => format!("commit {commit} round {round}"),
         Message::Heartbeat { commit, round, rollback: Some(loss), .. } => {
-            format!("commit {commit} round {round}, behind until {}", loss.rejoin_at)
+            format!("commit {commit} round {round}, rejoin at {}", loss.rejoin_at)
         }
         Message::HeartbeatResponse { round, rollback_id: 0, .. } => format!("round {round}"),
-        Message::HeartbeatResponse { round, .. } => format!("round {round}, is behind"),
+        Message::HeartbeatResponse { round, .. } => format!("round {round}, rolled back"),
         Message::TimeoutNow { .. } => String::new(),
         Message::RepairRequest { wanted, lost_snapshot: None } => describe_ids(wanted),
         Message::RepairRequest { wanted, lost_snapshot: Some(behind) } => {
-            format!("{} and the state up to {behind}", describe_ids(wanted))
+            format!("{} and a snapshot up to {behind}", describe_ids(wanted))
         }
         Message::RepairResponse { entries, snapshot: EntryId::ZERO } => {
             format!("[{}]", format_entries(entries))

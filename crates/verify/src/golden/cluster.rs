@@ -55,7 +55,7 @@ pub(super) struct Node {
     clock_us: u64,
     /// The name and the original bytes of the file that was damaged last.
     pub(super) intact: Option<(String, Vec<u8>)>,
-    /// The copy of the disk that the script command `image` saved for `rollback`.
+    /// The copy of the disk that the script command `save-disk` saved for `rollback`.
     pub(super) copy: Option<SimDisk>,
     /// The node's events since its last line of output.
     notes: Vec<String>,
@@ -211,7 +211,7 @@ impl Cluster {
             _ if applied_ms > true_ms => format!("{seconds} s ahead of the true time"),
             _ => format!("{seconds} s behind the true time"),
         };
-        self.note(id, format!("its log is {what}"));
+        self.note(id, format!("its last timestamp is {what}"));
         Ok(())
     }
 
@@ -262,7 +262,7 @@ impl Cluster {
                 FetchKind::Append => Input::Fetched { peer: fetch.peer, entries },
                 FetchKind::Repair => Input::FetchedForRepair { peer: fetch.peer, entries },
             });
-            self.note(id, format!("reads {}.. back for {}", fetch.from, fetch.peer));
+            self.note(id, format!("reads {}.. from disk for {}", fetch.from, fetch.peer));
         }
         for (from, last) in &ready.snapshot_offers {
             self.note(id, format!("is offered the snapshot up to {last} by {from}"));
@@ -290,7 +290,7 @@ impl Cluster {
             self.note(id, format!("ticket {ticket} may read at {index}"));
         }
         for (ticket, index) in ready.lease_reads {
-            self.note(id, format!("ticket {ticket} may read at {index} by the lease"));
+            self.note(id, format!("ticket {ticket} may read at {index} (lease)"));
         }
         for (ticket, end) in ready.admin_outcomes {
             self.note(id, format!("ticket {ticket}: {}", describe_end(id, &end)));
@@ -474,7 +474,7 @@ impl Cluster {
         for node in self.nodes.values_mut() {
             let line = node.status();
             if line != node.line || !node.notes.is_empty() {
-                let text = format!("{line:<51} {}", node.notes.join("; "));
+                let text = format!("{line:<56} {}", node.notes.join("; "));
                 out.push_str(&format!("  {}\n", text.trim_end()));
             }
             node.line = line;
@@ -533,50 +533,50 @@ fn is_empty(ready: &Ready, applied: Index) -> bool {
 fn describe_fact(fact: &RaftEvent) -> String {
     match fact {
         RaftEvent::LeaderSuspected { leader } => format!("suspects {leader}"),
-        RaftEvent::PreVoteStarted(term) => format!("asks for pre-votes in {term}"),
-        RaftEvent::ElectionStarted(term) => format!("asks for votes in {term}"),
-        RaftEvent::BecameLeader(term) => format!("leads {term}"),
+        RaftEvent::PreVoteStarted(term) => format!("requests pre-votes for {term}"),
+        RaftEvent::ElectionStarted(term) => format!("requests votes in {term}"),
+        RaftEvent::BecameLeader(term) => format!("becomes leader of {term}"),
         RaftEvent::SteppedDown { term, reason } => format!("steps down from {term}: {reason}"),
         RaftEvent::BecameFollower { term, leader } => format!("follows {leader} in {term}"),
-        RaftEvent::InvalidMessage { from, reason } => format!("ignores a message of {from}: {reason}"),
+        RaftEvent::InvalidMessage { from, reason } => format!("drops a message from {from}: {reason}"),
         RaftEvent::MembershipChanged { members, .. } => describe_members(members),
-        RaftEvent::TransferStarted { to } => format!("hands over to {to}"),
+        RaftEvent::TransferStarted { to } => format!("transfers leadership to {to}"),
         RaftEvent::CaughtUpFromVoter { from, through } => {
-            format!("takes what it lacks up to {through} from {from}")
+            format!("catches up to {through} from {from}")
         }
-        RaftEvent::AutoTransferStarted { to, reason } => format!("gives way to {to}: {reason}"),
-        RaftEvent::LeaseReleased => "gives up its lease".into(),
+        RaftEvent::AutoTransferStarted { to, reason } => format!("yields to {to}: {reason}"),
+        RaftEvent::LeaseReleased => "releases its lease".into(),
         RaftEvent::VoteWithheld { from, after_start: true } => {
-            format!("withholds its vote from {from}: it may have promised it before it started")
+            format!("withholds its vote from {from}: recently restarted")
         }
         RaftEvent::VoteWithheld { from, after_start: false } => {
-            format!("withholds its vote from {from}: it has promised it to a leader")
+            format!("withholds its vote from {from}: lease promise")
         }
-        RaftEvent::TransferAborted { to } => format!("leads on: {to} has not taken over"),
+        RaftEvent::TransferAborted { to } => format!("aborts the transfer to {to}"),
         RaftEvent::ClockSkew { node, exceeds_limit: true, .. } => {
-            format!("finds the clock of {node} far from a quorum's")
+            format!("detects clock skew on {node}")
         }
         RaftEvent::ClockSkew { node, exceeds_limit: false, .. } => {
-            format!("finds that the clock of {node} fits again")
+            format!("sees the clock of {node} recover")
         }
-        RaftEvent::WritesPaused => "pauses: its disk is full".into(),
-        RaftEvent::WritesResumed => "goes on: there is room on its disk".into(),
-        RaftEvent::SnapshotInstalled { last } => format!("goes on behind the snapshot up to {last}"),
-        RaftEvent::LogTruncated { from } => format!("cuts its log from {from}"),
-        RaftEvent::DamageDetected { entries: 1, first, .. } => format!("has lost {first}"),
+        RaftEvent::WritesPaused => "pauses: disk full".into(),
+        RaftEvent::WritesResumed => "resumes writing".into(),
+        RaftEvent::SnapshotInstalled { last } => format!("installs the snapshot up to {last}"),
+        RaftEvent::LogTruncated { from } => format!("truncates from {from}"),
+        RaftEvent::DamageDetected { entries: 1, first, .. } => format!("finds {first} damaged"),
         RaftEvent::DamageDetected { entries, first, last } => {
-            format!("has lost {entries} entries from {first} to {last}")
+            format!("finds {entries} damaged entries from {first} to {last}")
         }
-        RaftEvent::SnapshotLost { base: behind } => format!("has lost its state up to {behind}"),
+        RaftEvent::SnapshotLost { base: behind } => format!("has lost its snapshot up to {behind}"),
         RaftEvent::CommitInferred { last, by } => {
-            format!("hears from {by}, whose state is lost, that {last} is committed")
+            format!("infers from the lost snapshot of {by} that {last} is committed")
         }
-        RaftEvent::EntriesRepaired { entries, from } => format!("gets {entries} back from {from}"),
-        RaftEvent::RepairCompleted => "is whole again".into(),
+        RaftEvent::EntriesRepaired { entries, from } => format!("repairs {entries} from {from}"),
+        RaftEvent::RepairCompleted => "is fully repaired".into(),
         RaftEvent::RollbackDetected { last } => {
-            format!("holds less than it acknowledged: its log ends with {last}")
+            format!("detects a rollback: its log ends with {last}")
         }
-        RaftEvent::Rejoined { through } => format!("has caught up to {through}: votes and counts again"),
+        RaftEvent::Rejoined { through } => format!("rejoins at {through}"),
     }
 }
 
@@ -597,11 +597,11 @@ fn describe_members(members: &Membership) -> String {
 /// Formats the result of a membership change or leadership transfer. `leader` is the node that received the request.
 fn describe_end(leader: NodeId, end: &AdminOutcome) -> String {
     match end {
-        AdminOutcome::Done { node } if *node == Some(leader) => format!("{leader} leads already"),
+        AdminOutcome::Done { node } if *node == Some(leader) => format!("{leader} is already the leader"),
         AdminOutcome::Done { node: Some(node) } => format!("{node} is a member"),
-        AdminOutcome::Done { node: None } => "the members are as wanted".into(),
-        AdminOutcome::Transferred { .. } => "the leadership was handed over".into(),
-        AdminOutcome::LeadershipLost => "the leadership was lost".into(),
+        AdminOutcome::Done { node: None } => "membership changed".into(),
+        AdminOutcome::Transferred { .. } => "leadership transferred".into(),
+        AdminOutcome::LeadershipLost => "leadership lost".into(),
         AdminOutcome::Refused(AdminRefusal::TransferTimedOut { to }) => {
             format!("{to} did not take over in time")
         }

@@ -72,14 +72,14 @@ pub(super) fn execute(cluster: &mut Cluster, line: &str) -> Result<(), String> {
         ("fetch", [name, from]) => cluster.fetch_snapshot(node(name)?, node(from)?),
         ("damage", [name, "snapshot"]) => cluster.damage_snapshot(node(name)?),
         ("damage", [name, id]) => cluster.damage_entry(node(name)?, entry_id(id)?),
-        ("mend", [name]) => cluster.mend(node(name)?),
-        ("image", [name]) => cluster.copy_disk(node(name)?),
+        ("undamage", [name]) => cluster.mend(node(name)?),
+        ("save-disk", [name]) => cluster.copy_disk(node(name)?),
         ("rollback", [name]) => cluster.roll_back_disk(node(name)?),
         ("refused" | "connected", [name, peer]) => connect(cluster, command, node(name)?, node(peer)?),
-        ("outdated", [name]) => cluster.turn(node(name)?, vec![Input::RollbackDetected]),
+        ("detect-rollback", [name]) => cluster.turn(node(name)?, vec![Input::RollbackDetected]),
         ("expect", [name, words @ ..]) => cluster.expect(node(name)?, &words.join(" ")),
         (
-            "fill" | "room" | "stall" | "write" | "fsync" | "sync" | "unstall" | "crash" | "restart",
+            "fill" | "free" | "stall" | "write" | "fsync" | "sync" | "unstall" | "crash" | "restart",
             [name],
         ) => disk(cluster, command, node(name)?),
         _ => Err("this is no command of golden scripts".into()),
@@ -154,9 +154,9 @@ fn start(cluster: &mut Cluster, count: &str, options: &[&str]) -> Result<(), Str
             "uncommitted-bytes" => config.max_uncommitted_bytes = size,
             "reads" => config.max_reads_len = size,
             "drift" => drift = Some(value),
-            "greeting" => greeting = value,
+            "startup-grace" => greeting = value,
             "without" => cluster.without_lease = NodeId::checked(value),
-            "donation" => config.vote_catch_up = value == 1,
+            "catch-up" => config.vote_catch_up = value == 1,
             "segment-bytes" => cluster.segment_bytes = value,
             // The option name ends with a node id. For example, `priority2=0` gives node 2 the priority 0.
             name if name.starts_with("priority") => {
@@ -252,7 +252,7 @@ fn cut(cluster: &mut Cluster, command: &str, words: &[&str]) -> Result<(), Strin
 fn disk(cluster: &mut Cluster, command: &str, node: NodeId) -> Result<(), String> {
     match command {
         "fill" => cluster.set_full(node, true),
-        "room" => cluster.set_full(node, false),
+        "free" => cluster.set_full(node, false),
         "stall" => cluster.stall(node),
         "write" => cluster.write(node),
         "fsync" => cluster.fsync(node),

@@ -37,17 +37,17 @@
 //! | `sync N` | the same as `write N`, then `fsync N` |
 //! | `unstall N` | N's disk writes and syncs automatically again |
 //! | `fill N` | N's disk becomes full |
-//! | `room N` | N's disk has free space again |
+//! | `free N` | N's disk has free space again |
 //! | `crash N` | N has a power failure and loses all unsynced data |
 //! | `restart N` | starts N again |
 //! | `wall N ahead\|behind SECONDS` | sets N's wall clock ahead of or behind the true time; 0 corrects the clock |
 //! | `time N` | prints how far the timestamp of N's last applied entry is from the true time |
 //! | `damage N ID` | corrupts the entry ID on N's disk; N must be down |
 //! | `damage N snapshot` | corrupts N's newest snapshot; N must be down |
-//! | `mend N` | undoes the last `damage` of N; N must be down |
-//! | `image N` | saves a copy of N's disk |
+//! | `undamage N` | undoes the last `damage` of N; N must be down |
+//! | `save-disk N` | saves a copy of N's disk |
 //! | `rollback N` | replaces N's disk with the saved copy; N must be down |
-//! | `outdated N` | tells N that it runs on an older copy of its disk |
+//! | `detect-rollback N` | tells N that it runs on an older copy of its disk |
 //! | `refused N M` | tells N that M has closed its connection and refuses a new one |
 //! | `connected N M` | tells N that M has accepted a connection |
 //! | `messages on`, `messages off` | starts or stops printing each delivered message |
@@ -62,7 +62,8 @@
 //! | `window-bytes=B` | the size limit for the entries that a node keeps in memory |
 //! | `drift=P` | enables leases, assuming that clocks drift by at most P percent |
 //! | `without=M` | disables leases on M |
-//! | `greeting=T` | a restarted node waits up to T ticks for its peers before it votes |
+//! | `catch-up=1` | enables vote catch-up, which is off in scripts by default |
+//! | `startup-grace=T` | a restarted node waits up to T ticks for its peers before it votes |
 
 mod cluster;
 mod commands;

@@ -50,12 +50,12 @@ fn look(disk: &SimDisk) -> Result<(Log<Overlay<SimDisk>>, Stored), LogError> {
     Log::open(DataDir::open(Overlay::new(disk.clone()))?, LogOptions::new(CLUSTER, None))
 }
 
-fn founding(stored: &Stored) -> BootstrapPlan {
-    founding_after(stored.last)
+fn plan(stored: &Stored) -> BootstrapPlan {
+    plan_after(stored.last)
 }
 
 /// The parameters for creating a new one-node cluster from an old log or a backup. `last` is the last old entry; the new membership entry follows it.
-pub(crate) fn founding_after(last: EntryId) -> BootstrapPlan {
+pub(crate) fn plan_after(last: EntryId) -> BootstrapPlan {
     let id = EntryId { term: Term(9), index: last.index.next() };
     let members = Membership { max_used_id: 3, ..Membership::from_voters([FOUNDER.node]) };
     BootstrapPlan {
@@ -95,7 +95,7 @@ fn entries<D: Disk>(log: &Log<D>) -> Vec<Entry> {
 }
 
 #[test]
-fn the_new_log_holds_all_that_the_old_one_held_and_then_its_new_members() {
+fn new_log_has_the_old_entries_and_then_the_new_membership() {
     for snapshot in [false, true] {
         let old = survivor(snapshot);
         let before: Vec<_> = old.names().iter().map(|name| (name.clone(), old.contents(name))).collect();
@@ -104,7 +104,7 @@ fn the_new_log_holds_all_that_the_old_one_held_and_then_its_new_members() {
         // Simulate a hostile member that raised the term of the old cluster to a huge value. The new cluster must not inherit that term. Known bug Q07.
         stored.snapshot = stored.snapshot.map(|meta| SnapshotMeta { term: Term(1 << 61), ..meta });
         let new = SimDisk::new(Rng::new(8));
-        bootstrap_from_log(&source, &stored, &new, &founding(&stored)).unwrap();
+        bootstrap_from_log(&source, &stored, &new, &plan(&stored)).unwrap();
         let held = entries(&source);
         drop(source);
         let after: Vec<_> = old.names().iter().map(|name| (name.clone(), old.contents(name))).collect();
@@ -136,26 +136,26 @@ fn the_new_log_holds_all_that_the_old_one_held_and_then_its_new_members() {
             let (last, mut content) = (file.meta().last, Vec::new());
             std::io::Read::read_to_end(&mut file.into_reader(), &mut content).unwrap();
             assert_eq!((last, content), (EntryId::new(2, 30), state(EntryId::new(2, 30), 3000)));
-            assert_eq!(log.base(), last, "the log begins behind the snapshot");
+            assert_eq!(log.base(), last, "the log begins after the snapshot");
         }
     }
 }
 
 #[test]
-fn a_crash_at_any_point_leaves_a_whole_new_directory_or_one_on_which_no_node_starts() {
+fn crash_leaves_a_complete_or_unusable_directory() {
     for snapshot in [false, true] {
         let old = survivor(snapshot);
         let (source, stored) = look(&old).unwrap();
-        let founding = founding(&stored);
+        let plan = plan(&stored);
         let disk = SimDisk::new(Rng::new(1));
-        bootstrap_from_log(&source, &stored, &disk, &founding).unwrap();
+        bootstrap_from_log(&source, &stored, &disk, &plan).unwrap();
         let (total, mut whole) = (disk.operations(), 0);
         assert!(total > 30, "too little is written: {total}");
         for stop_after in 0..=total {
             for way in 0..4 {
                 let disk = SimDisk::new(Rng::new(stop_after * 4 + way));
                 disk.crash_after(stop_after);
-                let written = bootstrap_from_log(&source, &stored, &disk, &founding);
+                let written = bootstrap_from_log(&source, &stored, &disk, &plan);
                 assert_eq!(written.is_ok(), stop_after >= total, "{stop_after}: {written:?}");
                 match way {
                     0 => disk.crash_losing_all(),
@@ -166,7 +166,7 @@ fn a_crash_at_any_point_leaves_a_whole_new_directory_or_one_on_which_no_node_sta
                     Ok(Some(owner)) => {
                         assert_eq!(owner, FOUNDER);
                         let found = start(&disk).unwrap();
-                        assert_eq!(found.last, founding.entry.id, "what has its name is whole");
+                        assert_eq!(found.last, plan.entry.id, "what has its name is whole");
                         whole += 1;
                     }
                     Ok(None) => assert!(written.is_err(), "what was said to be done is there"),
@@ -186,7 +186,7 @@ fn a_disk_that_fails_or_is_full_makes_no_cluster() {
         for skipped in 0..3 {
             let disk = SimDisk::new(Rng::new(skipped));
             disk.inject(fault, skipped);
-            let written = bootstrap_from_log(&source, &stored, &disk, &founding(&stored));
+            let written = bootstrap_from_log(&source, &stored, &disk, &plan(&stored));
             let troubled = written.is_err();
             assert!(troubled || fault == Fault::Full, "{fault:?} {skipped}");
             disk.heal();
@@ -196,7 +196,7 @@ fn a_disk_that_fails_or_is_full_makes_no_cluster() {
 }
 
 #[test]
-fn damage_of_the_survivor_is_found_while_it_is_copied() {
+fn damage_in_the_source_is_detected() {
     let old = survivor(true);
     let (source, stored) = look(&old).unwrap();
     let name = old.names().into_iter().find(|name| name.ends_with(".taken")).unwrap();
@@ -205,13 +205,13 @@ fn damage_of_the_survivor_is_found_while_it_is_copied() {
     bytes[last] ^= 1;
     old.write_at(&old.open(&name).unwrap(), &bytes, 0).unwrap();
     let new = SimDisk::new(Rng::new(8));
-    let refused = bootstrap_from_log(&source, &stored, &new, &founding(&stored));
+    let refused = bootstrap_from_log(&source, &stored, &new, &plan(&stored));
     assert!(matches!(refused, Err(LogError::Corrupt { .. })), "{refused:?}");
     assert_eq!(owner_of(&new).unwrap(), None);
 }
 
 #[test]
-fn no_node_starts_on_a_directory_that_was_given_up() {
+fn tombstone_prevents_startup() {
     let disk = survivor(false);
     let mark = Tombstone { cluster: NEW, founder: FOUNDER.node, token: "recovered-1".to_owned() };
     assert_eq!(Tombstone::read(&disk).unwrap(), None);
@@ -228,7 +228,7 @@ fn no_node_starts_on_a_directory_that_was_given_up() {
 
 /// An `Overlay` is an in-memory copy-on-write layer over a disk. It must behave like a normal disk, and must never change the disk below it.
 #[test]
-fn an_overlay_shows_what_a_disk_would_and_changes_nothing() {
+fn overlay_behaves_like_a_disk_and_changes_nothing() {
     for seed in 0..200 {
         let mut rng = Rng::new(seed);
         let below = SimDisk::new(Rng::new(seed));

@@ -10,7 +10,7 @@ use quorate_wal::{DataDir, LogError, RealDisk};
 use crate::support::fixtures::{command, commands, members, open, persist, vote};
 
 #[test]
-fn what_was_synced_is_there_after_a_restart() {
+fn synced_entries_survive_a_restart() {
     let dir = tempfile::tempdir().unwrap();
     let disk = RealDisk::open(dir.path().join("node")).unwrap();
     let (mut log, stored) = open(&disk, 64 << 10).unwrap();
@@ -32,7 +32,7 @@ fn what_was_synced_is_there_after_a_restart() {
 }
 
 #[test]
-fn a_file_in_the_place_of_the_data_directory_is_called_a_file() {
+fn data_directory_that_is_a_file_is_reported() {
     let file = tempfile::NamedTempFile::new().unwrap();
     assert!(matches!(RealDisk::open(file.path()), Err(LogError::NotADirectory)));
 }

@@ -1,4 +1,4 @@
-//! Donations: a voter sends a candidate the entries that the candidate's log lacks (thesis 3.6.1; the constrained election of Omni-Paxos).
+//! Vote catch-up: a voter sends a candidate the entries that the candidate's log lacks (thesis 3.6.1; the constrained election of Omni-Paxos).
 
 use quorate_raft::entry::{Entry, Payload};
 use quorate_raft::membership::Change;
@@ -20,7 +20,7 @@ fn constrain(cluster: &mut Cluster) {
 /// Only node 2 is connected to a majority, but it lacks committed entries. The nodes that hold these entries cannot reach each other. Node 2 must get
 /// the entries and win the election. Known bug T10.
 #[test]
-fn s3_6_1_a_candidate_that_lacks_entries_is_given_them_and_wins() {
+fn s3_6_1_outdated_candidate_catches_up_and_wins() {
     let mut cluster = Cluster::new(5).with_vote_catch_up();
     cluster.elect(1);
     cluster.tick(4);
@@ -37,10 +37,10 @@ fn s3_6_1_a_candidate_that_lacks_entries_is_given_them_and_wins() {
     cluster.check_logs_match();
 }
 
-/// A candidate that received donated entries requests votes again only after the entries are on its disk.
+/// A candidate that received catch-up entries requests votes again only after the entries are on its disk.
 #[test]
-fn s3_8_what_a_candidate_was_given_is_durable_before_it_asks_again() {
-    let mut cluster = Cluster::of_terms(&[&[1], &[1, 1], &[1, 1]]).with_vote_catch_up();
+fn s3_8_catch_up_is_durable_before_requesting_votes() {
+    let mut cluster = Cluster::from_terms(&[&[1], &[1, 1], &[1, 1]]).with_vote_catch_up();
     cluster.slow_disks = [id(1)].into();
     cluster.step(1, Input::Campaign);
     cluster.persist(1, usize::MAX);
@@ -53,11 +53,11 @@ fn s3_8_what_a_candidate_was_given_is_durable_before_it_asks_again() {
     assert_eq!(cluster.terms(1)[..3], [0, 1, 1]);
 }
 
-/// Node 1 lacks the last entry. Node 2 holds it, but cannot lead because an earlier entry is damaged. Node 2 must still donate the last entry, so
+/// Node 1 lacks the last entry. Node 2 holds it, but cannot lead because an earlier entry is damaged. Node 2 must still send the last entry, so
 /// that node 1 can win.
 #[test]
-fn a_damaged_node_gives_a_candidate_the_entries_that_are_whole() {
-    let mut cluster = Cluster::of_terms(&[&[1, 1], &[1, 1, 1]]).with_vote_catch_up();
+fn damaged_voter_sends_intact_entries() {
+    let mut cluster = Cluster::from_terms(&[&[1, 1], &[1, 1, 1]]).with_vote_catch_up();
     cluster.damage(2, [2]);
     cluster.step(1, Input::Campaign);
     cluster.settle();
@@ -67,11 +67,11 @@ fn a_damaged_node_gives_a_candidate_the_entries_that_are_whole() {
     cluster.check_logs_match();
 }
 
-/// Regression test: a voter did not donate entries that were no longer in memory. It had lost its snapshot and could not lead either, so a
+/// Regression test: a voter did not send entries that were no longer in memory. It had lost its snapshot and could not lead either, so a
 /// cluster of two never elected a leader. (Found by the simulator with seed 1798100000023194.)
 #[test]
-fn what_a_voter_no_longer_has_in_memory_is_read_back_for_the_candidate() {
-    let mut cluster = Cluster::of_terms(&[&[1], &[1, 1, 1, 1]]).with_vote_catch_up();
+fn catch_up_reads_evicted_entries_from_disk() {
+    let mut cluster = Cluster::from_terms(&[&[1], &[1, 1, 1, 1]]).with_vote_catch_up();
     cluster.crash(2);
     cluster.restart_with(2, 1);
     cluster.step(1, Input::Campaign);
@@ -80,20 +80,20 @@ fn what_a_voter_no_longer_has_in_memory_is_read_back_for_the_candidate() {
     cluster.check_logs_match();
 }
 
-/// Entries that a voter donates never replace entries of the candidate, even if the voter's log is newer. A leader may have counted the candidate's
+/// Entries that a voter sends never replace entries of the candidate, even if the voter's log is newer. A leader may have counted the candidate's
 /// entries for a commit.
 #[test]
-fn s3_6_1_nothing_is_cut_for_what_a_candidate_is_given() {
-    let mut cluster = Cluster::of_terms(&[&[1], &[2, 2], &[2, 2]]).with_vote_catch_up();
+fn s3_6_1_catch_up_never_truncates() {
+    let mut cluster = Cluster::from_terms(&[&[1], &[2, 2], &[2, 2]]).with_vote_catch_up();
     cluster.step(1, Input::Campaign);
     cluster.settle();
     assert_eq!(cluster.raft(1).role(), Role::Follower);
     assert_eq!(cluster.terms(1), [0, 1], "its own entry stays");
 }
 
-/// A donation that does not continue the log counts as a refused vote. A leader, and a follower with a leader, ignore donations.
+/// A catch-up that does not continue the log counts as a refused vote. A leader, and a follower with a leader, ignore catch-ups.
 #[test]
-fn s3_5_entries_that_do_not_follow_the_log_are_not_taken() {
+fn s3_5_catch_up_must_extend_the_log() {
     let entry = |term, index| Entry {
         id: EntryId::new(term, index),
         timestamp_ms: 0,
@@ -101,7 +101,7 @@ fn s3_5_entries_that_do_not_follow_the_log_are_not_taken() {
         payload: Payload::Noop,
     };
     let vote_catch_up = |prev, entries: &[Entry]| Message::VoteCatchUp { prev, entries: entries.to_vec() };
-    let mut cluster = Cluster::of_terms(&[&[1], &[1], &[1]]).with_vote_catch_up();
+    let mut cluster = Cluster::from_terms(&[&[1], &[1], &[1]]).with_vote_catch_up();
     cluster.cut(1);
     cluster.step(1, Input::Campaign);
     for (prev, entries) in [
@@ -122,10 +122,10 @@ fn s3_5_entries_that_do_not_follow_the_log_are_not_taken() {
     }
 }
 
-/// A candidate accepts donated entries even if the voter that sends them is in an older term than the candidate. The candidate's term does not change.
+/// A candidate accepts catch-up entries even if the voter that sends them is in an older term than the candidate. The candidate's term does not change.
 #[test]
-fn s3_5_what_is_given_may_come_from_an_older_term() {
-    let mut cluster = Cluster::of_terms(&[&[1], &[1, 1], &[1, 1]]).with_vote_catch_up();
+fn s3_5_catch_up_may_come_from_an_older_term() {
+    let mut cluster = Cluster::from_terms(&[&[1], &[1, 1], &[1, 1]]).with_vote_catch_up();
     cluster.cut(1);
     cluster.step(1, Input::Campaign);
     cluster.step(1, Input::Campaign);
@@ -137,10 +137,10 @@ fn s3_5_what_is_given_may_come_from_an_older_term() {
     assert!(term > Term(1));
 }
 
-/// Regression test: a pre-candidate received donated entries that removed it from the cluster, continued its campaign, and failed an
+/// Regression test: a pre-candidate received catch-up entries that removed it from the cluster, continued its campaign, and failed an
 /// assertion. It must stop even if voters grant their pre-votes. (Found by the simulator with seed 884000170.)
 #[test]
-fn s4_2_2_a_candidate_that_is_given_its_removal_stands_no_longer() {
+fn s4_2_2_candidate_stops_when_catch_up_removes_it() {
     for forced in [false, true] {
         let mut cluster = Cluster::new(4).with_vote_catch_up();
         cluster.elect(1);
@@ -167,7 +167,7 @@ fn s4_2_2_a_candidate_that_is_given_its_removal_stands_no_longer() {
         let last_acked = cluster.node(2).disk.entries.iter();
         let entries = last_acked.filter(|entry| entry.id.index > prev.index).cloned().collect();
         cluster.ask(2, 4, 1, Message::VoteCatchUp { prev, entries });
-        // Nodes 2 and 3 granted their pre-votes earlier, but their responses are delayed. They arrive now, after the `Donation` message.
+        // Nodes 2 and 3 granted their pre-votes earlier, but their responses are delayed. They arrive now, after the `VoteCatchUp` message.
         for voter in [2, 3] {
             let granted = Message::PreVoteResponse { granted: true };
             cluster.ask(voter, 4, term.next().0, granted);

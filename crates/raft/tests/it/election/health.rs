@@ -17,9 +17,9 @@ fn led_by_one() -> Cluster {
     cluster
 }
 
-fn of_priorities(priorities: [u8; 3]) -> Cluster {
+fn with_priorities(priorities: [u8; 3]) -> Cluster {
     let bootstrap = vec![Entry::bootstrap(Membership::from_voters((1..=3).map(id)))];
-    Cluster::of_logs((1..).zip(priorities).map(|(node, priority)| {
+    Cluster::from_logs((1..).zip(priorities).map(|(node, priority)| {
         let config = quorate_raft::config::Config { priority, ..small_config(node) };
         (config, HardState::default(), bootstrap.clone())
     }))
@@ -45,7 +45,7 @@ fn load(cluster: &mut Cluster, ticks: u64, slow: &[u64], write_ticks: u64) {
     cluster.settle();
 }
 
-fn gave_way(cluster: &Cluster, number: u64) -> Vec<&'static str> {
+fn yield_reasons(cluster: &Cluster, number: u64) -> Vec<&'static str> {
     let reason = |event: &RaftEvent| {
         if let RaftEvent::AutoTransferStarted { reason, .. } = event { Some(*reason) } else { None }
     };
@@ -61,13 +61,17 @@ fn stepped_down(cluster: &Cluster, number: u64) -> Vec<&'static str> {
 
 /// A leader transfers leadership if its disk works but is far slower than the disks of the followers. Otherwise clients would wait for the slow disk, even for entries that are already committed. Known bug T82.
 #[test]
-fn s6_2_a_leader_whose_disk_is_slower_than_the_others_hands_over_and_does_not_come_back() {
+fn s6_2_leader_with_slow_disk_yields() {
     let mut cluster = led_by_one();
     load(&mut cluster, 60, &[1], 5);
     let leaders = cluster.leaders();
     assert!(leaders == [2] || leaders == [3], "another leads: {leaders:?}");
-    assert_eq!(gave_way(&cluster, 1), ["the own disk is slower than the others'"]);
-    assert_eq!(stepped_down(&cluster, 1), gave_way(&cluster, 1), "the reason is told once more at the end");
+    assert_eq!(yield_reasons(&cluster, 1), ["the local disk is slower than those of the peers"]);
+    assert_eq!(
+        stepped_down(&cluster, 1),
+        yield_reasons(&cluster, 1),
+        "the reason is told once more at the end"
+    );
     let term = cluster.raft(1).term();
     load(&mut cluster, 300, &[1], 5);
     assert_eq!((cluster.leaders(), cluster.raft(1).term()), (leaders, term), "and it stays so");
@@ -75,7 +79,7 @@ fn s6_2_a_leader_whose_disk_is_slower_than_the_others_hands_over_and_does_not_co
 
 /// Regression test: a leader must not send a due heartbeat after it has stepped down in the same turn. Here the leader steps down immediately because its removal is committed, its disk is slow, and a successor is up to date.
 #[test]
-fn s4_2_2_a_leader_that_is_removed_gives_way_and_beats_no_more() {
+fn s4_2_2_removed_leader_yields_and_stops_heartbeats() {
     let mut cluster = led_by_one();
     cluster.slow_disks = [id(1)].into();
     for _ in 0..14 {
@@ -102,22 +106,22 @@ fn s4_2_2_a_leader_that_is_removed_gives_way_and_beats_no_more() {
     late.push(Input::Tick { elapsed: 8, wall_ms: 0 });
     cluster.turn(1, late);
     assert_eq!(cluster.raft(1).commit_index(), removal);
-    assert_eq!(gave_way(&cluster, 1), ["the own disk is slower than the others'"]);
+    assert_eq!(yield_reasons(&cluster, 1), ["the local disk is slower than those of the peers"]);
     assert_eq!(cluster.raft(1).role(), Role::Follower);
 }
 
 /// If all disks are equally slow, the leader does not hand over: no other leader would be faster.
 #[test]
-fn s6_2_where_all_disks_are_slow_nobody_moves() {
+fn s6_2_leader_stays_if_all_disks_are_slow() {
     let mut cluster = led_by_one();
     load(&mut cluster, 400, &[1, 2, 3], 5);
     assert_eq!((cluster.leaders(), cluster.raft(1).term()), (vec![1], Term(1)));
-    assert!(gave_way(&cluster, 1).is_empty());
+    assert!(yield_reasons(&cluster, 1).is_empty());
 }
 
 /// A leader must keep leadership if its disk is slow only for a short time. Known bug T93.
 #[test]
-fn s6_2_a_disk_that_is_slow_now_and_then_is_no_reason() {
+fn s6_2_occasional_slow_writes_are_tolerated() {
     let mut cluster = led_by_one();
     for _ in 0..20 {
         load(&mut cluster, 15, &[1], 15);
@@ -155,14 +159,14 @@ fn s6_2_a_leader_that_commits_stays_although_one_follower_receives_no_entries() 
 
 /// Entries from node 1 are lost, but heartbeats and probes arrive. A failure detector that relies on heartbeats alone would not notice. Known bug T90.
 #[test]
-fn s6_2_a_leader_whose_entries_do_not_arrive_steps_down_and_lets_others_stand() {
+fn s6_2_leader_steps_down_if_appends_are_lost() {
     let mut cluster = led_by_one();
     let lose = |cluster: &mut Cluster, ticks| lose_entries(cluster, ticks, |sent| sent.from == id(1));
     cluster.propose(1, b"lost");
     lose(&mut cluster, 39);
     assert_eq!(cluster.leaders(), [1]);
     lose(&mut cluster, 5);
-    assert_eq!(stepped_down(&cluster, 1), ["entries do not arrive although heartbeats do"]);
+    assert_eq!(stepped_down(&cluster, 1), ["heartbeats reach the followers but entries do not"]);
     lose(&mut cluster, 60);
     let leaders = cluster.leaders();
     assert!(leaders == [2] || leaders == [3], "{leaders:?}");
@@ -178,7 +182,7 @@ fn s6_2_a_leader_whose_entries_do_not_arrive_steps_down_and_lets_others_stand() 
 
 /// The leader stays if entries are unacknowledged because the followers' disks hang: another leader would do no better.
 #[test]
-fn s6_2_a_leader_does_not_answer_for_the_disks_of_the_others() {
+fn s6_2_leader_is_not_blamed_for_follower_disks() {
     let mut cluster = led_by_one();
     cluster.slow_disks = [id(2), id(3)].into();
     cluster.propose(1, b"waits");
@@ -188,14 +192,14 @@ fn s6_2_a_leader_does_not_answer_for_the_disks_of_the_others() {
 
 /// The leadership moves once, to the node with the highest priority, when the cluster is stable.
 #[test]
-fn s3_10_the_leadership_moves_to_the_fit_voter_of_the_highest_priority() {
-    let mut cluster = of_priorities([10, 20, 30]);
+fn s3_10_leadership_moves_to_the_highest_healthy_priority() {
+    let mut cluster = with_priorities([10, 20, 30]);
     cluster.elect(1);
     cluster.tick(38);
     assert_eq!(cluster.leaders(), [1], "a leader is not deposed before the cluster is at rest");
     cluster.tick(4);
     assert_eq!(cluster.leaders(), [3]);
-    assert_eq!(gave_way(&cluster, 1), ["a node of higher priority is fit to lead"]);
+    assert_eq!(yield_reasons(&cluster, 1), ["a healthy node has a higher priority"]);
     cluster.tick(200);
     assert_eq!((cluster.leaders(), cluster.raft(1).term()), (vec![3], Term(2)));
     // The preferred leader crashes, and the others continue without it. It leads again after its return.
@@ -209,8 +213,8 @@ fn s3_10_the_leadership_moves_to_the_fit_voter_of_the_highest_priority() {
 
 /// A voter that lacks entries or has a slow disk does not take over leadership, even if it has the highest priority.
 #[test]
-fn s3_10_priority_alone_makes_nobody_fit() {
-    let mut cluster = of_priorities([50, 50, 100]);
+fn s3_10_priority_does_not_override_health() {
+    let mut cluster = with_priorities([50, 50, 100]);
     cluster.elect(1);
     load(&mut cluster, 300, &[3], 8);
     assert_eq!((cluster.leaders(), cluster.raft(1).term()), (vec![1], Term(1)));
@@ -220,15 +224,15 @@ fn s3_10_priority_alone_makes_nobody_fit() {
 
 /// The leadership does not move during a membership change, which the leader has to complete (thesis 4.3).
 #[test]
-fn s3_10_the_leadership_does_not_move_while_members_change() {
-    let mut cluster = of_priorities([50, 50, 100]);
+fn s3_10_no_priority_transfer_during_a_membership_change() {
+    let mut cluster = with_priorities([50, 50, 100]);
     cluster.elect(1);
     cluster.tick(4);
     cluster.slow_disks = [id(1), id(2), id(3)].into();
     let change = quorate_raft::membership::Change::Remove { node: id(2) };
     cluster.step(1, Input::Change { ticket: 1, change });
     cluster.tick(100);
-    assert!(gave_way(&cluster, 1).is_empty(), "the change is not complete");
+    assert!(yield_reasons(&cluster, 1).is_empty(), "the change is not complete");
     cluster.slow_disks.clear();
     (1..=3).for_each(|node| cluster.persist(node, usize::MAX));
     cluster.tick(60);
@@ -238,7 +242,7 @@ fn s3_10_the_leadership_does_not_move_while_members_change() {
 /// A node with priority 0 does not become the leader as long as another node can be elected. Known bug T19 (NuRaft #436).
 #[test]
 fn s3_4_a_node_of_priority_zero_is_not_elected_while_another_can_be() {
-    let mut cluster = of_priorities([100, 0, 100]);
+    let mut cluster = with_priorities([100, 0, 100]);
     cluster.elect(1);
     cluster.tick(4);
     for round in 0..10 {
@@ -255,8 +259,8 @@ fn s3_4_a_node_of_priority_zero_is_not_elected_while_another_can_be() {
 /// A node of priority 0 may be the only one with all committed entries. Then it leads, because a priority must not cost availability. It
 /// hands over as soon as another node holds the same entries, without waiting for the cluster to be stable.
 #[test]
-fn s3_6_1_a_node_of_priority_zero_leads_when_nobody_else_can_and_hands_over_at_once() {
-    let mut cluster = of_priorities([100, 0, 100]);
+fn s3_6_1_priority_zero_leads_as_a_last_resort() {
+    let mut cluster = with_priorities([100, 0, 100]);
     cluster.elect(1);
     cluster.tick(4);
     cluster.cuts = [(id(1), id(3)), (id(3), id(1))].into();
@@ -265,7 +269,7 @@ fn s3_6_1_a_node_of_priority_zero_leads_when_nobody_else_can_and_hands_over_at_o
     cluster.crash(1);
     cluster.tick(150);
     assert_eq!(cluster.leaders(), [3]);
-    assert!(gave_way(&cluster, 2).contains(&"a node of higher priority is fit to lead"));
+    assert!(yield_reasons(&cluster, 2).contains(&"a healthy node has a higher priority"));
     assert!(cluster.raft(3).commit_index() >= Index(3), "and nothing was lost");
 }
 
@@ -274,15 +278,15 @@ fn s3_6_1_a_node_of_priority_zero_leads_when_nobody_else_can_and_hands_over_at_o
 fn s3_4_the_only_voter_leads_whatever_its_priority() {
     let bootstrap = vec![Entry::bootstrap(Membership::from_voters([id(1)]))];
     let config = quorate_raft::config::Config { priority: 0, ..small_config(1) };
-    let mut cluster = Cluster::of_logs([(config, HardState::default(), bootstrap)]);
+    let mut cluster = Cluster::from_logs([(config, HardState::default(), bootstrap)]);
     cluster.tick(40);
     assert_eq!(cluster.leaders(), [1]);
 }
 
 /// If a leader's disk fails repeatedly, with healthy times in between, the node avoids leadership for longer each time.
 #[test]
-fn s6_2_who_gives_way_again_soon_rests_longer() {
-    let mut cluster = of_priorities([100, 50, 50]);
+fn s6_2_cooldown_grows_after_repeated_faults() {
+    let mut cluster = with_priorities([100, 50, 50]);
     cluster.elect(1);
     cluster.tick(4);
     let mut in_cooldown = Vec::new();

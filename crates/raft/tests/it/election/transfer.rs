@@ -24,7 +24,7 @@ fn led_by_one() -> Cluster {
 
 /// A complete transfer: it takes less than an election timeout, and the old leader becomes a follower.
 #[test]
-fn s3_10_the_leadership_moves_at_once_to_a_node_that_has_caught_up() {
+fn s3_10_transfer_to_an_up_to_date_node_is_immediate() {
     for to in [Some(3), None] {
         let mut cluster = led_by_one();
         transfer(&mut cluster, 1, to);
@@ -43,7 +43,7 @@ fn s3_10_the_leadership_moves_at_once_to_a_node_that_has_caught_up() {
 /// In a leadership transfer, the leader sends `TimeoutNow` only after the target node has all entries. Meanwhile the leader appends no new entries. A
 /// target with missing entries would lose the election and leave the cluster without a leader. Known bug T12.
 #[test]
-fn s3_10_the_successor_is_brought_up_to_date_before_it_is_told() {
+fn s3_10_successor_catches_up_before_timeout_now() {
     let mut cluster = led_by_one();
     cluster.cut(3);
     cluster.propose(1, b"a");
@@ -66,7 +66,7 @@ fn s3_10_the_successor_is_brought_up_to_date_before_it_is_told() {
 
 /// If a leadership transfer does not finish within one election timeout, the leader aborts it and accepts proposals again (thesis 3.10).
 #[test]
-fn s3_10_a_transfer_that_comes_to_nothing_ends_after_an_election_timeout() {
+fn s3_10_transfer_times_out() {
     let mut cluster = led_by_one();
     cluster.cut(3);
     transfer(&mut cluster, 1, Some(3));
@@ -86,7 +86,7 @@ fn s3_10_a_transfer_that_comes_to_nothing_ends_after_an_election_timeout() {
 
 /// A request for an impossible leadership transfer is refused immediately, and the refusal gives the reason. Known bug T12.
 #[test]
-fn s3_10_a_transfer_that_cannot_be_is_refused_with_the_reason() {
+fn s3_10_invalid_transfers_are_refused() {
     let refused = |cluster: &mut Cluster, from: u64, to: Option<u64>| {
         transfer(cluster, from, to);
         let (ticket, end) = cluster.nodes.get_mut(&id(from)).expect("it is there").ended.remove(0);
@@ -113,7 +113,7 @@ fn s3_10_a_transfer_that_cannot_be_is_refused_with_the_reason() {
 
 /// The leader does not choose a successor that has been silent for an election timeout, because that node may be down.
 #[test]
-fn s3_10_a_successor_is_chosen_among_those_that_are_heard() {
+fn s3_10_successor_must_be_reachable() {
     let mut cluster = led_by_one();
     cluster.cut(2);
     cluster.tick(12);
@@ -124,7 +124,7 @@ fn s3_10_a_successor_is_chosen_among_those_that_are_heard() {
 
 /// The target of a leadership transfer is currently not allowed to vote, so it cannot take over. It reports this to the leader immediately. Otherwise the leader would wait for a whole election timeout, and accept no proposals during that time.
 #[test]
-fn a_successor_that_may_not_vote_answers_the_leader() {
+fn successor_reports_that_it_may_not_vote() {
     let mut cluster = led_by_one();
     cluster.step(2, Input::RollbackDetected);
     let responses = cluster.ask(1, 2, 1, Message::TimeoutNow { round: 90 });
@@ -135,7 +135,7 @@ fn a_successor_that_may_not_vote_answers_the_leader() {
 
 /// Only the leader of the term can ask a node to take over. Messages of other nodes and of older terms have no effect.
 #[test]
-fn s3_10_only_the_leader_that_is_followed_can_ask_for_an_election() {
+fn s3_10_timeout_now_is_accepted_only_from_the_leader() {
     let mut cluster = led_by_one();
     assert_eq!(cluster.ask(3, 2, 1, Message::TimeoutNow { round: 1 }), []);
     assert_eq!(cluster.ask(2, 1, 1, Message::TimeoutNow { round: 1 }), []);
@@ -155,7 +155,7 @@ fn s3_10_only_the_leader_that_is_followed_can_ask_for_an_election() {
 
 /// A lost TimeoutNow is repeated with the next heartbeat.
 #[test]
-fn s3_10_the_successor_is_told_again_when_the_word_was_lost() {
+fn s3_10_lost_timeout_now_is_resent() {
     let mut cluster = led_by_one();
     transfer(&mut cluster, 1, Some(2));
     cluster.network.clear();
@@ -165,7 +165,7 @@ fn s3_10_the_successor_is_told_again_when_the_word_was_lost() {
 
 /// The leader still answers reads during a transfer. This is safe: once the successor is elected, no quorum confirms a new read of the old leader.
 #[test]
-fn s3_10_reads_are_served_while_the_leadership_is_handed_over() {
+fn s3_10_reads_are_served_during_a_transfer() {
     let mut cluster = led_by_one();
     cluster.cuts.insert((id(1), id(3)));
     transfer(&mut cluster, 1, Some(3));
@@ -176,7 +176,7 @@ fn s3_10_reads_are_served_while_the_leadership_is_handed_over() {
 
 /// A leader that loses its quorum during a transfer ends the transfer and answers the request once.
 #[test]
-fn s3_10_a_transfer_ends_with_the_leadership() {
+fn s3_10_stepping_down_ends_a_transfer() {
     let mut cluster = led_by_one();
     cluster.cut(1);
     cluster.tick(5);

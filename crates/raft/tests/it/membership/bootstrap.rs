@@ -53,7 +53,7 @@ impl Nodes {
 }
 
 #[test]
-fn a_cluster_needs_two_answers_from_every_initial_member() {
+fn cluster_needs_two_replies_from_every_initial_member() {
     let mut nodes = Nodes::new();
     assert_eq!(nodes.probe(1, &[2, 2, 2, 2]), None, "a majority is not enough");
     assert_eq!(nodes.probe(2, &[1, 3, 1, 3]), None, "only the lowest id forms a cluster");
@@ -65,7 +65,7 @@ fn a_cluster_needs_two_answers_from_every_initial_member() {
 }
 
 #[test]
-fn a_wiped_founder_adopts_the_cluster_as_a_stranger_and_empty_nodes_form_a_new_one() {
+fn wiped_founder_joins_as_a_non_founder_unless_all_are_empty() {
     let mut nodes = Nodes::new();
     let first = nodes.probe(1, &[2, 3, 2, 3]).unwrap();
     nodes.probe(2, &[1]).unwrap();
@@ -113,7 +113,7 @@ fn a_late_reply_does_not_revive_a_cluster_whose_last_disk_is_gone() {
 }
 
 #[test]
-fn a_decision_is_neither_told_nor_denied_before_it_is_durable() {
+fn decision_is_hidden_until_it_is_durable() {
     let mut nodes = Nodes::new();
     nodes.probe(1, &[2, 3, 2]);
     let (probe, reply) = nodes.send(1, 3);
@@ -123,7 +123,7 @@ fn a_decision_is_neither_told_nor_denied_before_it_is_durable() {
 }
 
 #[test]
-fn other_settings_confirm_nothing_and_another_token_learns_nothing() {
+fn mismatched_settings_or_token_are_refused() {
     let other_token = BootstrapConfig { token: 8, ..config(2, 2) };
     let other_members = BootstrapConfig { members: [1, 2].map(id).into(), ..config(2, 2) };
     let mut nodes = Nodes::new();
@@ -137,7 +137,7 @@ fn other_settings_confirm_nothing_and_another_token_learns_nothing() {
 }
 
 #[test]
-fn a_call_from_a_member_that_joined_later_names_the_cluster() {
+fn connection_from_a_later_member_reveals_the_cluster() {
     let cluster = ClusterId::new(TOKEN, 1 << 100);
     let mut node = Bootstrap::new(config(1, 1));
     node.on_inbound_connection(id(2), cluster);

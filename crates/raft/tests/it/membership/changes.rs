@@ -58,7 +58,7 @@ fn led_by_one(size: u64) -> Cluster {
 
 /// A leader accepts messages from all members, even from the newest learner, but not from unknown nodes. Known bug Q07.
 #[test]
-fn the_newest_member_is_heard_while_a_leader_lives_and_a_stranger_is_not() {
+fn unknown_senders_are_ignored_while_the_leader_is_alive() {
     let mut cluster = led_by_one(3);
     assert_eq!(change(&mut cluster, 1, learner(4)), done(Some(4)));
     let heard = [2, 3, 4, 5].map(|other| cluster.raft(1).accepts_messages_from(id(other)));
@@ -66,7 +66,7 @@ fn the_newest_member_is_heard_while_a_leader_lives_and_a_stranger_is_not() {
 }
 
 #[test]
-fn s4_2_1_a_new_node_catches_up_as_a_learner_and_is_promoted_by_itself() {
+fn s4_2_1_new_node_catches_up_and_is_promoted() {
     let mut cluster = led_by_one(3);
     for _ in 0..5 {
         cluster.propose(1, b"a");
@@ -86,7 +86,7 @@ fn s4_2_1_a_new_node_catches_up_as_a_learner_and_is_promoted_by_itself() {
 }
 
 #[test]
-fn s4_2_1_a_learner_that_is_not_to_vote_stays_one_until_it_is_promoted() {
+fn s4_2_1_learner_stays_a_learner_until_promoted() {
     let mut cluster = led_by_one(3);
     cluster.join(4);
     assert_eq!(change(&mut cluster, 1, learner(4)), done(Some(4)));
@@ -102,7 +102,7 @@ fn s4_2_1_a_learner_that_is_not_to_vote_stays_one_until_it_is_promoted() {
 
 /// If a learner that catches up too slowly became a voter, it would delay commits (figure 4.4).
 #[test]
-fn s4_2_1_who_does_not_catch_up_is_not_promoted() {
+fn s4_2_1_lagging_learner_is_not_promoted() {
     let mut cluster = led_by_one(3);
     cluster.join(4);
     cluster.slow_disks.insert(id(4));
@@ -128,7 +128,7 @@ fn s4_3_a_node_is_replaced_in_one_request() {
 
 /// A removed leader commits its removal, steps down and hands over to a successor. Known bugs T5, T18 (etcd #3699, #10563; openraft #1796).
 #[test]
-fn s4_2_2_a_removed_leader_commits_its_removal_and_hands_over() {
+fn s4_2_2_removed_leader_commits_its_removal_and_transfers() {
     let mut cluster = led_by_one(3);
     let before = cluster.raft(1).term();
     assert_eq!(change(&mut cluster, 1, remove(1)), done(None));
@@ -145,7 +145,7 @@ fn s4_2_2_a_removed_leader_commits_its_removal_and_hands_over() {
 ///
 /// Regression test for bug T5 (etcd #11038) in docs/known-bugs.md.
 #[test]
-fn s4_2_2_two_become_one() {
+fn s4_2_2_two_voters_shrink_to_one() {
     for gone in [1, 2] {
         let mut cluster = led_by_one(2);
         change(&mut cluster, 1, remove(gone));
@@ -160,7 +160,7 @@ fn s4_2_2_two_become_one() {
 }
 
 #[test]
-fn s4_1_a_removed_node_learns_of_it_and_stands_for_no_election() {
+fn s4_1_removed_node_does_not_campaign() {
     let mut cluster = led_by_one(4);
     assert_eq!(change(&mut cluster, 1, remove(4)), done(None));
     assert!(!cluster.raft(4).membership().is_voter(id(4)), "it was sent the entry that says so");
@@ -174,7 +174,7 @@ fn s4_1_a_removed_node_learns_of_it_and_stands_for_no_election() {
 /// Regression test: a joining node received old memberships that did not include it, and concluded that it was removed. It closed its
 /// connections and never answered again, although it had become a voter.
 #[test]
-fn s4_1_a_node_that_joins_was_not_removed_by_members_of_before() {
+fn s4_1_joining_node_is_not_removed_by_older_memberships() {
     let mut cluster = led_by_one(3);
     for number in 1..=3 {
         let node = cluster.nodes.get_mut(&id(number)).expect("it is there");
@@ -252,7 +252,7 @@ fn reserved_ids_join_in_any_order_and_only_once() {
 
 /// Regression test: a node id that the log cannot decode was accepted, and the node could not start again (Q08).
 #[test]
-fn s4_an_id_out_of_its_bounds_is_refused() {
+fn s4_out_of_range_id_is_refused() {
     assert!(std::panic::catch_unwind(|| id((1 << 62) + 1)).is_err(), "there is no such id");
     let membership = Membership::from_voters([id(1)]);
     let add = |membership: &Membership, node: u64| membership.with_change(&add(node));
@@ -266,7 +266,7 @@ fn s4_an_id_out_of_its_bounds_is_refused() {
 }
 
 #[test]
-fn s4_what_cannot_be_is_refused_with_the_reason() {
+fn s4_invalid_changes_are_refused() {
     let mut cluster = led_by_one(3);
     cluster.join(4);
     change(&mut cluster, 1, learner(4));
@@ -321,7 +321,7 @@ fn s4_a_voter_is_added_again_only_at_its_address() {
 
 /// A change whose voters would have no quorum is refused, because it could be neither completed nor undone.
 #[test]
-fn s4_a_change_without_a_living_quorum_is_refused() {
+fn s4_change_needs_a_live_quorum() {
     let mut cluster = led_by_one(3);
     cluster.crash(3);
     cluster.tick(12);
@@ -361,7 +361,7 @@ fn s4_1_a_change_is_refused_in_the_turn_that_commits_the_previous_change() {
 /// A leader refuses membership changes until it has committed an entry of its own term. Before that, it does not know which membership is committed
 /// (the Raft bug found in 2015).
 #[test]
-fn s4_1_no_change_before_an_entry_of_the_own_term_is_committed() {
+fn s4_1_change_waits_for_the_no_op() {
     let mut cluster = Cluster::new(3);
     cluster.slow_disks.insert(id(1));
     cluster.step(1, Input::Campaign);
@@ -376,7 +376,7 @@ fn s4_1_no_change_before_an_entry_of_the_own_term_is_committed() {
 
 /// A node votes according to its term and its log, even if it does not know that it is a voter. Known bug T6 (etcd `campaign_learner_must_vote`).
 #[test]
-fn s4_a_node_that_knows_of_no_members_votes() {
+fn s4_node_without_a_membership_votes() {
     let mut cluster = Cluster::new(3);
     cluster.join(4);
     let last = EntryId::new(0, 1);
@@ -394,12 +394,12 @@ fn s4_a_node_that_knows_of_no_members_votes() {
 }
 
 #[test]
-fn s4_no_more_members_than_the_bound() {
+fn s4_member_count_is_limited() {
     let mut membership = Membership::from_voters([id(1)]);
     for _ in 1..MAX_MEMBERS {
         let address = format!("n{}:1", membership.highest_id() + 1);
         let change = Change::Add { node: None, address, voter: false, replaces: None };
-        membership = membership.with_change(&change).expect("there is room").expect("it is new");
+        membership = membership.with_change(&change).expect("below the limit").expect("it is new");
     }
     assert_eq!(membership.members().len(), MAX_MEMBERS);
     let change = Change::Add { node: None, address: "one more:1".into(), voter: false, replaces: None };
@@ -408,7 +408,7 @@ fn s4_no_more_members_than_the_bound() {
 
 /// Tries all sequences of membership changes in a small cluster. Each change must lead to a valid next membership, and must not reuse a node id.
 #[test]
-fn s4_3_every_way_through_the_changes_is_sound() {
+fn s4_3_every_sequence_of_changes_is_valid() {
     let mut seen = std::collections::BTreeSet::new();
     let mut open = vec![Membership::from_voters([id(1), id(2)])];
     while let Some(membership) = open.pop() {

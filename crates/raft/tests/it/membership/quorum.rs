@@ -28,7 +28,7 @@ fn for_each_membership(check: impl Fn(&Membership, &[usize], &[usize], usize)) {
 
 /// Calls `check` with every list of `count` values from 0 to 2, one value for each node. A test interprets the values as votes (missing, granted,
 /// refused) or as match indices.
-fn for_each_answer(count: usize, mut check: impl FnMut(&[usize])) {
+fn for_each_response(count: usize, mut check: impl FnMut(&[usize])) {
     let mut response = vec![0; count];
     loop {
         check(&response);
@@ -61,9 +61,9 @@ fn a_quorum_is_a_majority_of_each_set_and_two_quorums_share_a_voter() {
 
 /// An election is won if it has a quorum even without the missing votes, and lost if it has no quorum even with all of them.
 #[test]
-fn a_poll_is_decided_when_no_further_answer_can_change_it() {
+fn vote_is_decided_when_no_response_can_change_it() {
     for_each_membership(|membership, _, _, count| {
-        for_each_answer(count, |responses| {
+        for_each_response(count, |responses| {
             let said = |node| {
                 responses
                     .get(position(node))
@@ -85,7 +85,7 @@ fn a_poll_is_decided_when_no_further_answer_can_change_it() {
 #[test]
 fn the_commit_index_is_the_highest_that_a_majority_of_each_set_holds() {
     for_each_membership(|membership, voters, leaving, count| {
-        for_each_answer(count, |responses| {
+        for_each_response(count, |responses| {
             let middle = |set: &[usize]| {
                 let mut last_acked: Vec<usize> = set.iter().map(|position| responses[*position]).collect();
                 last_acked.sort_unstable();
@@ -104,7 +104,7 @@ fn the_commit_index_is_the_highest_that_a_majority_of_each_set_holds() {
 
 /// Without voters there is no quorum: no node may win an election because of an empty membership.
 #[test]
-fn nobody_decides_without_voters() {
+fn no_quorum_without_voters() {
     let empty = Membership { learners: [node(0)].into(), ..Membership::default() };
     assert!(!has_quorum(&empty, |_| true));
     assert_eq!(vote_result(&empty, |_| Some(true)), VoteResult::Lost);

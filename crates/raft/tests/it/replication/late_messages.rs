@@ -33,7 +33,7 @@ fn matched_and_next(cluster: &Cluster, peer: NodeId) -> (u64, u64) {
 ///
 /// Regression test for bugs in docs/known-bugs.md: T33 (CCF #2803 and others), R18 and R19 (openraft).
 #[test]
-fn a_late_answer_never_rewinds_what_is_known_of_a_peer() {
+fn late_response_never_lowers_progress() {
     let mut cluster = settled_leader();
     for message in [
         Message::AppendResponse { matched: Index(3) },
@@ -49,7 +49,7 @@ fn a_late_answer_never_rewinds_what_is_known_of_a_peer() {
 
 /// A rejected append never lowers the next index to the match index or below. Known bug R24 (raft-rs #557).
 #[test]
-fn a_refusal_never_leads_below_what_matches() {
+fn rejection_never_probes_below_the_match_index() {
     let mut cluster = settled_leader();
     for _ in 0..5 {
         cluster.propose(1, b"a");
@@ -63,7 +63,7 @@ fn a_refusal_never_leads_below_what_matches() {
 }
 
 #[test]
-fn an_acknowledgement_of_what_was_never_sent_is_dropped() {
+fn ack_of_unsent_entries_is_dropped() {
     let mut cluster = settled_leader();
     cluster.ask(2, 1, 1, Message::AppendResponse { matched: Index(11) });
     assert_eq!(matched_and_next(&cluster, id(2)), (10, 11));
@@ -96,7 +96,7 @@ fn a_late_request_never_shortens_the_log() {
 ///
 /// See bug Q07 in docs/known-bugs.md.
 #[test]
-fn a_conflict_with_what_is_committed_is_refused() {
+fn conflict_with_committed_entries_is_refused() {
     let mut cluster = settled_leader();
     let request =
         Message::AppendRequest { prev: EntryId::new(1, 4), entries: vec![entry(2, 5)], commit: Index(0) };
@@ -108,7 +108,7 @@ fn a_conflict_with_what_is_committed_is_refused() {
 #[test]
 fn a_follower_commits_no_more_than_the_request_covers() {
     // Only n3 holds entries of term 2. The leader of term 3 has other entries at those indices, and its commit index is 6.
-    let mut cluster = Cluster::of_terms(&[&[1, 3], &[1, 3], &[1, 2, 2, 2, 2]]);
+    let mut cluster = Cluster::from_terms(&[&[1, 3], &[1, 3], &[1, 2, 2, 2, 2]]);
     let request = Message::AppendRequest { prev: EntryId::new(1, 2), entries: vec![], commit: Index(6) };
     cluster.ask(1, 3, 3, request);
     assert_eq!(cluster.raft(3).commit_index(), Index(2));
@@ -120,7 +120,7 @@ fn a_follower_commits_no_more_than_the_request_covers() {
 /// A heartbeat has no log consistency check, so it must not commit entries that the follower has not acknowledged. Known bug T25 (hashicorp/raft #695).
 #[test]
 fn a_heartbeat_never_commits_a_suffix_of_a_deposed_leader() {
-    let mut cluster = Cluster::of_terms(&[&[1], &[1], &[1, 2, 2, 2, 2]]);
+    let mut cluster = Cluster::from_terms(&[&[1], &[1], &[1, 2, 2, 2, 2]]);
     cluster.cut(3);
     cluster.ask(2, 1, 2, Message::VoteResponse { granted: false, wall_ms: 0 });
     cluster.elect(1);
@@ -148,7 +148,7 @@ fn a_heartbeat_never_commits_a_suffix_of_a_deposed_leader() {
 /// A re-elected leader may receive rejections of appends from its earlier term, with indices beyond the end of its current log. It ignores these
 /// rejections, and does not report the sender as faulty.
 #[test]
-fn a_refusal_of_what_an_older_leadership_sent_changes_nothing() {
+fn rejection_of_an_earlier_terms_request_is_ignored() {
     let mut cluster = Cluster::new(3);
     cluster.elect(1);
     cluster.tick(5);
@@ -186,8 +186,8 @@ fn a_heartbeat_that_commits_beyond_the_log_commits_nothing() {
 /// Index 3 is written in term 2, replaced in term 3 and written again. The completion of the first write does not make the new entry durable. Known
 /// bug T27 (etcd/raft, the append ABA race).
 #[test]
-fn the_end_of_an_overtaken_write_proves_nothing_about_what_replaced_it() {
-    let mut cluster = Cluster::of_terms(&[&[1], &[1], &[1]]);
+fn superseded_write_does_not_persist_its_replacement() {
+    let mut cluster = Cluster::from_terms(&[&[1], &[1], &[1]]);
     cluster.slow_disks = [id(3)].into();
     let prev = EntryId::new(1, 2);
     for (from, term) in [(1, 2), (2, 3)] {
@@ -209,8 +209,8 @@ fn the_end_of_an_overtaken_write_proves_nothing_about_what_replaced_it() {
 /// A node adopts a newer term in the middle of a turn. Its unsent acknowledgements of the older term are dropped, because the acknowledged entries
 /// may be replaced before they are written.
 #[test]
-fn a_promise_of_a_term_that_was_left_in_the_same_turn_is_not_made() {
-    let mut cluster = Cluster::of_terms(&[&[1], &[1], &[1]]);
+fn unsent_acks_are_dropped_when_the_term_changes() {
+    let mut cluster = Cluster::from_terms(&[&[1], &[1], &[1]]);
     let prev = EntryId::new(1, 2);
     let request = |from: u64, term: u64| {
         let message = Message::AppendRequest { prev, entries: vec![entry(term, 3)], commit: Index(0) };
@@ -248,7 +248,7 @@ fn a_malformed_request_is_dropped_with_a_reason() {
 /// Messages are lost and the transport does not report it. The next heartbeat response shows that the peer is alive, so the leader sends a
 /// probe.
 #[test]
-fn what_was_lost_is_sent_again() {
+fn lost_appends_are_resent() {
     let mut cluster = settled_leader();
     for _ in 0..4 {
         cluster.propose(1, b"a");
@@ -285,7 +285,7 @@ fn a_peer_with_a_slow_disk_is_not_sent_the_same_entries_again() {
 /// After messages to a peer were dropped, the leader waits for a response from the peer before it probes. Otherwise each dropped probe would trigger
 /// another probe, without end.
 #[test]
-fn a_peer_whose_messages_were_dropped_is_probed_once_it_is_heard() {
+fn dropped_messages_trigger_a_probe_once_the_peer_responds() {
     let mut cluster = settled_leader();
     cluster.cut(2);
     cluster.propose(1, b"a");
@@ -302,7 +302,7 @@ fn a_peer_whose_messages_were_dropped_is_probed_once_it_is_heard() {
 /// A cluster whose leader keeps almost no entries in memory, so it must read the entries for the lagging node 3 from disk.
 fn leader_with_a_tiny_window() -> Cluster {
     let bootstrap = vec![Entry::bootstrap(Membership::from_voters([id(1), id(2), id(3)]))];
-    let mut cluster = Cluster::of_logs((1..=3).map(|number| {
+    let mut cluster = Cluster::from_logs((1..=3).map(|number| {
         let mut config = small_config(number);
         config.max_window_bytes = 1;
         config.max_append_bytes = 300;
@@ -323,7 +323,7 @@ fn leader_with_a_tiny_window() -> Cluster {
 }
 
 #[test]
-fn a_peer_behind_the_window_is_served_from_the_log() {
+fn lagging_peer_is_served_from_disk() {
     let mut cluster = leader_with_a_tiny_window();
     cluster.slow_appliers.clear();
     cluster.serve_fetches(1);
@@ -333,7 +333,7 @@ fn a_peer_behind_the_window_is_served_from_the_log() {
 
 /// The leader steps down if its disk hangs while it reads entries for a peer.
 #[test]
-fn a_leader_that_cannot_read_back_for_a_peer_gives_way() {
+fn leader_steps_down_if_a_fetch_hangs() {
     let mut cluster = leader_with_a_tiny_window();
     cluster.tick(cluster.node(1).config.election_timeout_ticks * 4);
     assert_ne!(cluster.raft(1).role(), Role::Leader);
@@ -342,7 +342,7 @@ fn a_leader_that_cannot_read_back_for_a_peer_gives_way() {
 
 /// Entries read from disk are sent only if the peer still needs them next. Known bugs R17 (openraft #1795), R28, R30 (raft-rs #465).
 #[test]
-fn entries_read_back_are_checked_against_the_log_of_now() {
+fn fetched_entries_are_checked_against_the_current_log() {
     let fetched = |entries: Vec<Entry>| Input::Fetched { peer: id(3), entries };
     let good = leader_with_a_tiny_window();
     let fetch = good.node(1).fetches[0];

@@ -13,7 +13,7 @@ use crate::support::cluster::{Cluster, entries_of, id, small_config};
 /// A cluster of three nodes whose settings are modified by `change`. Node 1 leads.
 fn cluster_with(change: impl Fn(&mut Config)) -> Cluster {
     let bootstrap = vec![Entry::bootstrap(Membership::from_voters((1..=3).map(id)))];
-    let mut cluster = Cluster::of_logs((1..=3).map(|number| {
+    let mut cluster = Cluster::from_logs((1..=3).map(|number| {
         let mut config = small_config(number);
         change(&mut config);
         (config, HardState::default(), bootstrap.clone())
@@ -50,7 +50,7 @@ fn proposals_above_max_uncommitted_bytes_are_refused_until_some_commit() {
 }
 
 #[test]
-fn the_window_in_flight_is_bounded_in_messages_and_in_bytes() {
+fn inflight_appends_and_bytes_are_bounded() {
     for (appends, bytes, expected) in [(3, 100_000, 3), (100, 400, 2)] {
         let mut cluster = cluster_with(|config| {
             config.max_inflight_appends = appends;
@@ -137,7 +137,7 @@ fn the_window_in_memory_is_bounded() {
 }
 
 #[test]
-fn a_configuration_whose_limits_do_not_fit_together_is_refused_with_what_to_do() {
+fn invalid_configs_name_the_setting() {
     let good = small_config(1);
     assert_eq!(good.validate(), Ok(()));
     assert_eq!(Config::new(id(1)).validate(), Ok(()));
@@ -177,7 +177,7 @@ fn the_next_deadline_is_the_earliest_moment_at_which_a_timer_fires() {
 /// A leader must step down if a disk read of entries hangs. Watching only writes is not enough: a leader that cannot load entries to apply refuses
 /// proposals, and so writes nothing.
 #[test]
-fn a_leader_whose_disk_owes_a_read_gives_way_after_four_election_timeouts() {
+fn leader_steps_down_if_a_read_hangs_for_four_timeouts() {
     let gives_way = |answers_every: Option<u64>| {
         let mut cluster = cluster_with(|_| {});
         cluster.settle();

@@ -49,7 +49,7 @@ fn check(shown: &[i64], own: i64, expected: Option<i64>) {
 }
 
 #[test]
-fn an_entry_has_the_leaders_time_within_the_bound_of_what_a_quorum_shows() {
+fn timestamp_is_the_leaders_clock_clamped_to_the_quorum_time() {
     let (year, bound) = (YEAR_MS.cast_signed(), BOUND_MS.cast_signed());
     // The leader's clock is within the allowed skew, so the entry gets the leader's time.
     check(&[-100, 50], 20, Some(20));
@@ -75,7 +75,7 @@ fn an_entry_has_the_leaders_time_within_the_bound_of_what_a_quorum_shows() {
 
 /// Until a quorum has reported its wall clocks, a new leader does not trust its own, and reuses the timestamp of the previous entry.
 #[test]
-fn time_stands_still_until_a_quorum_has_shown_its_clocks() {
+fn timestamp_ignores_the_wall_clock_until_a_quorum_reports() {
     let mut cluster = led(3);
     let before = cluster.node(1).written.entries.last().expect("a leader has a no-op").timestamp_ms;
     assert_eq!(time_of_entry(&mut cluster, NOON_MS + YEAR_MS), before, "nobody has shown anything");
@@ -87,7 +87,7 @@ fn time_stands_still_until_a_quorum_has_shown_its_clocks() {
 }
 
 #[test]
-fn time_never_falls_when_clocks_do() {
+fn timestamps_never_decrease() {
     let mut cluster = led(3);
     show(&mut cluster, 2, 0, NOON_MS);
     assert_eq!(time_of_entry(&mut cluster, NOON_MS), NOON_MS);
@@ -97,7 +97,7 @@ fn time_never_falls_when_clocks_do() {
 
 /// The leader ignores the wall clock in a late or repeated heartbeat response, because that reading is outdated.
 #[test]
-fn an_answer_to_an_older_round_shows_no_clock() {
+fn clock_reading_from_an_older_round_is_ignored() {
     let mut cluster = led(3);
     for _ in 0..3 {
         cluster.step(1, Input::Tick { elapsed: 2, wall_ms: NOON_MS });
@@ -110,7 +110,7 @@ fn an_answer_to_an_older_round_shows_no_clock() {
 
 /// A wrong clock is reported once, and once more when it is right again. A slow response is not used to measure clock skew.
 #[test]
-fn a_clock_that_is_off_is_told_once() {
+fn clock_skew_is_reported_once() {
     let mut cluster = led(3);
     let mut wall_ms = NOON_MS;
     let mut round = 0;
@@ -146,7 +146,7 @@ fn a_clock_that_is_off_is_told_once() {
 
 /// Votes carry the voters' wall clocks, so even the first entry of a new leader has a current timestamp.
 #[test]
-fn a_vote_shows_the_voters_clock() {
+fn vote_carries_the_voters_clock() {
     let mut cluster = Cluster::new(3);
     for number in 1..=3 {
         cluster.step(number, Input::Tick { elapsed: 1, wall_ms: NOON_MS });
@@ -158,7 +158,7 @@ fn a_vote_shows_the_voters_clock() {
 
 /// Regression test: after an entry with the timestamp `u64::MAX`, each leader panicked with an overflow, even after a restart. Known bug Q30.
 #[test]
-fn the_highest_timestamp_stops_no_leader() {
+fn maximum_timestamp_does_not_stop_the_leader() {
     let mut cluster = Cluster::new(1);
     cluster.step(1, Input::Clock { monotonic_us: 0 });
     cluster.elect(1);

@@ -9,7 +9,7 @@ use crate::support::cluster::{Cluster, Disk, id};
 
 fn wipe(cluster: &mut Cluster, number: u64) {
     let hard_state = HardState { rolled_back: true, ..HardState::default() };
-    // The key of the seals in heartbeats is lost with the disk.
+    // The key of the MACs in heartbeats is lost with the disk.
     cluster.nodes.get_mut(&id(number)).expect("the node exists").config.mac_key += 1;
     cluster.roll_back(number, Disk { hard_state, ..Disk::default() });
 }
@@ -97,8 +97,8 @@ fn of_two_voters_either_may_be_wiped() {
 /// Node 2 votes for node 5 and loses its disk. Node 5 then gets the entries that it lacked from a voter. With these entries and the forgotten
 /// vote, it could win a term that node 2 no longer knows of.
 #[test]
-fn a_candidate_that_is_given_entries_discards_its_votes() {
-    let mut cluster = Cluster::of_terms(&[&[1, 1], &[1], &[1, 1], &[1, 1], &[1]]).with_vote_catch_up();
+fn candidate_discards_its_votes_after_catching_up() {
+    let mut cluster = Cluster::from_terms(&[&[1, 1], &[1], &[1, 1], &[1, 1], &[1]]).with_vote_catch_up();
     cluster.step(5, Input::Campaign);
     let term = cluster.raft(5).term();
     let requests = cluster.sent();

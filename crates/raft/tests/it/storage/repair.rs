@@ -17,10 +17,10 @@ use crate::support::cluster::{Cluster, id, small_config};
 
 /// Creates a cluster of three nodes with identical logs: the bootstrap entry, then one entry for each term number in `terms`.
 fn three(terms: &[u64]) -> Cluster {
-    Cluster::of_terms(&[terms, terms, terms])
+    Cluster::from_terms(&[terms, terms, terms])
 }
 
-fn is_whole(cluster: &Cluster, number: u64) -> bool {
+fn is_intact(cluster: &Cluster, number: u64) -> bool {
     cluster.node(number).disk.damaged.is_empty() && cluster.raft(number).status().damaged_entries == 0
 }
 
@@ -36,7 +36,7 @@ fn serves(cluster: &mut Cluster, ticks: u64) -> bool {
             let last = cluster.raft(leader).last();
             return cluster.numbers().iter().all(|number| {
                 let status = cluster.raft(*number).status();
-                status.last == last && status.applied == last.index && is_whole(cluster, *number)
+                status.last == last && status.applied == last.index && is_intact(cluster, *number)
             });
         }
     }
@@ -92,7 +92,7 @@ fn alike([one, two, three]: [u8; 3]) -> usize {
 
 /// All copies of an entry are damaged. The cluster recovers as soon as one copy is restored, because no node has truncated its log.
 #[test]
-fn one_copy_that_is_put_back_ends_the_unavailability() {
+fn one_restored_copy_restores_availability() {
     let mut cluster = three(&[1, 1, 1, 1]);
     for node in 1..=3 {
         cluster.damage(node, [4]);
@@ -107,8 +107,8 @@ fn one_copy_that_is_put_back_ends_the_unavailability() {
 /// A node with a damaged log entry still knows the term and index of that entry. It can therefore vote by the usual rule (thesis 3.6.1): it refuses a
 /// candidate whose log is less up to date.
 #[test]
-fn a_damaged_node_votes_by_the_ids_of_its_log_and_never_stands() {
-    let mut cluster = Cluster::of_terms(&[&[1, 1], &[1, 1, 1], &[1]]);
+fn damaged_node_votes_by_entry_ids_and_never_campaigns() {
+    let mut cluster = Cluster::from_terms(&[&[1, 1], &[1, 1, 1], &[1]]);
     cluster.cut(1);
     cluster.cut(2);
     cluster.cut(3);
@@ -132,7 +132,7 @@ fn a_damaged_node_votes_by_the_ids_of_its_log_and_never_stands() {
 
 /// A node neither acknowledges nor applies an entry that follows a damaged entry. This ensures that committed entries are durable on a quorum.
 #[test]
-fn nothing_behind_a_hole_is_acknowledged_or_applied_before_it_is_whole() {
+fn nothing_after_a_damaged_entry_is_acked_or_applied() {
     let mut cluster = three(&[1, 1, 1, 1]);
     cluster.damage(3, [3]);
     cluster.slow_disks.insert(id(3));
@@ -174,7 +174,7 @@ fn nothing_behind_a_hole_is_acknowledged_or_applied_before_it_is_whole() {
 /// A follower has a damaged entry, and the leader sends an entry for the same index. If the terms are equal, the follower repairs its entry. If the
 /// terms differ, the follower truncates its log and appends the leader's entry.
 #[test]
-fn an_append_repairs_under_the_same_id_and_cuts_under_another() {
+fn append_repairs_a_matching_id_and_truncates_a_conflict() {
     for (term, repaired) in [(1, true), (2, false)] {
         let mut cluster = three(&[1, 1]);
         cluster.damage(3, [3]);
@@ -187,7 +187,7 @@ fn an_append_repairs_under_the_same_id_and_cuts_under_another() {
         let append =
             Message::AppendRequest { prev: EntryId::new(1, 2), entries: vec![entry], commit: Index(0) };
         let sent = cluster.ask(1, 3, 2, append);
-        assert!(is_whole(&cluster, 3));
+        assert!(is_intact(&cluster, 3));
         assert!(
             sent.iter().any(|sent| sent.message == Message::AppendResponse { matched: Index(3) }),
             "{sent:?}"
@@ -203,8 +203,8 @@ fn an_append_repairs_under_the_same_id_and_cuts_under_another() {
 /// A node has damaged entries that no other node holds. The other nodes elect a leader without it, so these entries cannot have been committed. The
 /// new leader's entries replace them.
 #[test]
-fn a_lost_entry_that_nobody_else_holds_gives_way_to_the_next_leader() {
-    let mut cluster = Cluster::of_terms(&[&[1, 1], &[1, 1], &[1, 1, 1, 1]]);
+fn damaged_entry_without_copies_is_overwritten_by_the_next_leader() {
+    let mut cluster = Cluster::from_terms(&[&[1, 1], &[1, 1], &[1, 1, 1, 1]]);
     cluster.damage(3, [4, 5]);
     assert!(serves(&mut cluster, 200));
     assert!(cluster.node(3).events.contains(&RaftEvent::LogTruncated { from: Index(4) }));
@@ -212,8 +212,8 @@ fn a_lost_entry_that_nobody_else_holds_gives_way_to_the_next_leader() {
 
 /// The only intact copy of an entry is on a crashed node. The entry may be committed, so no leader is elected until that node returns.
 #[test]
-fn a_lost_entry_that_a_dead_node_may_hold_keeps_everybody_from_leading() {
-    let mut cluster = Cluster::of_terms(&[&[1, 1], &[1, 1, 1], &[1, 1, 1]]);
+fn damaged_entry_that_a_dead_node_may_have_blocks_elections() {
+    let mut cluster = Cluster::from_terms(&[&[1, 1], &[1, 1, 1], &[1, 1, 1]]);
     cluster.crash(2);
     cluster.damage(3, [4]);
     cluster.tick(200);
@@ -224,7 +224,7 @@ fn a_lost_entry_that_a_dead_node_may_hold_keeps_everybody_from_leading() {
 
 /// Regression test: a leader needed the acknowledgements of a node with a lost snapshot to commit, and that node needed a newer snapshot from the leader. Both waited forever. Now the node's repair request tells the leader which entries the lost snapshot covered. (Found by the simulator with seeds 1795420000000780 and 1795430000000915.)
 #[test]
-fn a_lost_state_tells_what_is_committed() {
+fn lost_snapshot_report_counts_as_an_ack() {
     let mut cluster = three(&[1; 4]);
     cluster.step(1, Input::Campaign);
     while cluster.raft(1).role() != Role::Leader {
@@ -252,9 +252,9 @@ fn a_lost_state_tells_what_is_committed() {
 /// Regression test: when a peer reported a lost snapshot, the leader recomputed the commit index, and wrongly counted the acknowledgement of another
 /// node that ran on an older copy of its data.
 #[test]
-fn a_lost_state_commits_nothing_with_a_node_that_is_behind() {
+fn lost_snapshot_report_does_not_commit_with_a_rolled_back_node() {
     let commit = |loss_number| {
-        let mut cluster = Cluster::of_terms(&[&[1; 4][..]; 5]);
+        let mut cluster = Cluster::from_terms(&[&[1; 4][..]; 5]);
         cluster.step(1, Input::Campaign);
         while cluster.raft(1).role() != Role::Leader {
             assert!(cluster.deliver_one());
@@ -276,7 +276,7 @@ fn a_lost_state_commits_nothing_with_a_node_that_is_behind() {
 
 /// Repair requests must not use up the bandwidth that replication needs. If a node with damaged entries gets no responses, it sends its requests less and less often. Each request goes to one peer and asks for a limited number of entries. Known bug T91.
 #[test]
-fn questions_without_answers_become_rare() {
+fn repair_requests_back_off() {
     let mut cluster = three(&[1; 600]);
     cluster.damage(3, 2..=601);
     cluster.cuts = [(id(1), id(3)), (id(2), id(3))].into();
@@ -298,7 +298,7 @@ fn questions_without_answers_become_rare() {
 /// A node serves repair requests with at most one disk read at a time, even if several peers ask. Each response has a size limit and contains only
 /// requested entries.
 #[test]
-fn a_peer_gives_back_what_fits_one_message_and_reads_for_one_at_a_time() {
+fn repair_responses_and_disk_reads_are_bounded() {
     let entry = |index: u64, term| Entry {
         id: EntryId::new(term, index),
         timestamp_ms: 0,

@@ -36,7 +36,7 @@ fn heartbeat_naming(commit: u64, last_acked: EntryId) -> Message {
     Message::Heartbeat { commit, round: 90, requests_lease: false, last_acked, mac, rollback: None }
 }
 
-fn has_said(cluster: &Cluster, number: u64, event: impl Fn(&RaftEvent) -> bool) -> bool {
+fn has_emitted(cluster: &Cluster, number: u64, event: impl Fn(&RaftEvent) -> bool) -> bool {
     cluster.node(number).events.iter().any(event)
 }
 
@@ -49,7 +49,7 @@ fn a_restored_voter_catches_up_before_it_votes_again() {
     let last = cluster.raft(1).last();
     cluster.heal();
     cluster.tick(12);
-    assert!(has_said(&cluster, 2, |event| *event == RaftEvent::Rejoined { through: last }));
+    assert!(has_emitted(&cluster, 2, |event| *event == RaftEvent::Rejoined { through: last }));
     cluster.crash(1);
     cluster.tick(60);
     assert_eq!(cluster.leaders().len(), 1);
@@ -57,7 +57,7 @@ fn a_restored_voter_catches_up_before_it_votes_again() {
 
 /// The heartbeat responses of a node that has lost data do not confirm reads: the node may have forgotten that a newer leader exists.
 #[test]
-fn a_voter_that_is_behind_confirms_no_reads() {
+fn rolled_back_voter_confirms_no_reads() {
     let mut cluster = restored();
     cluster.tick(2);
     assert!(cluster.raft(2).is_rolled_back());
@@ -113,8 +113,8 @@ fn the_loss_of_an_entry_is_noticed_before_the_entry_is_committed() {
 /// Node 2 runs on an older copy of its data directory. Its last entry has index 3 and term 2. A heartbeat says that node 2 has acknowledged an entry
 /// with index 3 and term 3. Node 2 must not commit its outdated entry.
 #[test]
-fn a_heartbeat_that_shows_a_loss_commits_nothing() {
-    let mut cluster = Cluster::of_terms(&[&[1], &[1, 2], &[1]]);
+fn heartbeat_that_reveals_a_rollback_commits_nothing() {
+    let mut cluster = Cluster::from_terms(&[&[1], &[1, 2], &[1]]);
     cluster.ask(1, 2, 3, heartbeat_naming(3, EntryId::new(3, 3)));
     assert!(cluster.raft(2).is_rolled_back());
     assert_eq!(cluster.raft(2).commit_index(), Index(0));
@@ -124,7 +124,7 @@ fn a_heartbeat_that_shows_a_loss_commits_nothing() {
 /// leader at the same index. Node 2 must not commit that outdated entry, even if it does not yet know that it has lost data.
 #[test]
 fn a_heartbeat_commits_no_entry_that_the_logs_may_not_share() {
-    let mut cluster = Cluster::of_terms(&[&[1], &[1, 2], &[1]]);
+    let mut cluster = Cluster::from_terms(&[&[1], &[1, 2], &[1]]);
     let copy = cluster.node(2).disk.clone();
     cluster.ask(2, 1, 2, Message::PreVoteResponse { granted: false });
     cluster.elect(1);
@@ -136,7 +136,7 @@ fn a_heartbeat_commits_no_entry_that_the_logs_may_not_share() {
 
 /// A node persists its `rolled_back` flag before it reports the data loss to the leader. Otherwise it could crash, forget the flag and vote.
 #[test]
-fn a_node_writes_its_loss_down_before_it_tells_the_leader() {
+fn rollback_is_persisted_before_it_is_reported() {
     for message in [heartbeat(0, 90), Message::TimeoutNow { round: 0 }] {
         let mut cluster = Cluster::new(3);
         cluster.elect(1);
@@ -152,7 +152,7 @@ fn a_node_writes_its_loss_down_before_it_tells_the_leader() {
 
 /// A node grants a vote, and learns in the same turn that its data directory is an older copy. The vote must not be sent.
 #[test]
-fn a_node_that_learns_of_its_loss_takes_back_the_vote_that_it_was_about_to_give() {
+fn rollback_withdraws_an_unsent_vote() {
     let mut cluster = Cluster::new(3);
     let message = Message::VoteRequest {
         last: EntryId::new(0, 1),
@@ -167,7 +167,7 @@ fn a_node_that_learns_of_its_loss_takes_back_the_vote_that_it_was_about_to_give(
 /// A node that was restored from an older copy receives its lost entries again. It keeps its `rolled_back` flag until these entries are on disk, because a
 /// crash could lose them again.
 #[test]
-fn a_restored_voter_is_behind_until_the_missing_entries_are_on_its_disk() {
+fn rollback_lasts_until_the_missing_entries_are_durable() {
     let mut cluster = restored();
     cluster.slow_disks.insert(id(2));
     cluster.tick(2);
@@ -208,7 +208,7 @@ fn a_late_acknowledgement_does_not_keep_a_restored_voter_from_catching_up() {
 /// A node reports a data loss, and then its delayed heartbeat response from before the loss reaches the leader. The leader must not conclude that the
 /// node has caught up, and must not count its acknowledgements.
 #[test]
-fn a_late_answer_from_before_the_loss_does_not_end_it() {
+fn response_from_before_the_rollback_does_not_end_it() {
     let mut cluster = restored();
     cluster.step(1, Input::Tick { elapsed: 2, wall_ms: 0 });
     for _ in ["the heartbeat", "its answer"] {
@@ -231,7 +231,7 @@ fn a_late_answer_from_before_the_loss_does_not_end_it() {
 /// know yet which entries are committed. It therefore requires the voter to catch up with the leader's whole log.
 #[test]
 fn a_new_leader_gives_a_restored_voter_all_entries_before_it_counts() {
-    let mut cluster = Cluster::of_terms(&[&[1, 1], &[1], &[1, 1]]);
+    let mut cluster = Cluster::from_terms(&[&[1, 1], &[1], &[1, 1]]);
     cluster.step(1, Input::Campaign);
     while cluster.leaders().is_empty() {
         cluster.deliver_one();
@@ -289,7 +289,7 @@ fn a_restored_voter_that_has_caught_up_gives_no_second_vote_in_the_term() {
 
 /// A peer reports that the node's data directory is an older copy. The node refuses to vote until it has caught up.
 #[test]
-fn a_node_that_its_peers_call_an_older_copy_is_behind() {
+fn peer_can_report_a_rollback() {
     let mut cluster = Cluster::new(3);
     cluster.elect(1);
     cluster.tick(5);
@@ -306,9 +306,9 @@ fn a_node_that_its_peers_call_an_older_copy_is_behind() {
     assert!(!cluster.raft(2).is_rolled_back());
 }
 
-/// A heartbeat can claim that a node has lost acknowledged entries. The node believes the claim only if the heartbeat also returns a MAC (seal) that the node sent to the leader earlier. Without this check, a hostile member could forge such claims and stop all nodes from voting. Known bug Q07.
+/// A heartbeat can claim that a node has lost acknowledged entries. The node believes the claim only if the heartbeat also returns a MAC that the node sent to the leader earlier. Without this check, a hostile member could forge such claims and stop all nodes from voting. Known bug Q07.
 #[test]
-fn a_loss_is_believed_only_with_the_seal_of_this_node() {
+fn rollback_evidence_needs_this_nodes_mac() {
     let mut cluster = Cluster::new(3);
     cluster.elect(1);
     cluster.tick(5);
@@ -334,7 +334,7 @@ fn a_loss_is_believed_only_with_the_seal_of_this_node() {
 /// - The response belongs to the node's latest report.
 /// - The node holds that entry, and knows that it is committed.
 #[test]
-fn only_the_answer_to_its_own_loss_ends_it() {
+fn rejoin_needs_the_matching_rollback_id() {
     let mut cluster = Cluster::new(3);
     cluster.elect(1);
     cluster.tick(5);
@@ -366,7 +366,7 @@ fn only_the_answer_to_its_own_loss_ends_it() {
     assert!(!cluster.raft(2).is_rolled_back());
     // The node has caught up, but its status must show `rolled_back` until the cleared flag is on disk. An operator who restores several nodes from
     // backups checks this status before restoring the next node. Known bug Q24.
-    assert!(cluster.raft(2).status().rolled_back, "after a crash now, the node would be behind again");
+    assert!(cluster.raft(2).status().rolled_back, "after a crash now, the node would still be rolled back");
     cluster.persist(2, usize::MAX);
     assert!(!cluster.raft(2).status().rolled_back);
 }
@@ -374,7 +374,7 @@ fn only_the_answer_to_its_own_loss_ends_it() {
 /// Regression test: a node voted for itself and learned of its data loss in the same turn. It still persisted that vote, although the lost data
 /// contained a different vote in the same term. (Found by the simulator with seeds 1797946500000408 and 1797946500000675.)
 #[test]
-fn a_vote_that_was_dropped_with_the_promises_is_not_written() {
+fn withdrawn_vote_is_not_written() {
     let mut cluster = Cluster::new(3);
     cluster.elect(1);
     cluster.tick(5);
@@ -388,7 +388,7 @@ fn a_vote_that_was_dropped_with_the_promises_is_not_written() {
 /// In a cluster of two, a voter that has lost data may vote for the other voter, or no leader could ever be elected. This is safe: each commit needed
 /// both voters, so the other voter holds all committed entries.
 #[test]
-fn of_two_voters_the_one_that_is_behind_elects_the_other() {
+fn rolled_back_voter_elects_the_only_other_voter() {
     let mut cluster = Cluster::new(2);
     cluster.elect(1);
     cluster.tick(5);

@@ -156,13 +156,13 @@ impl Cluster {
     pub(crate) fn new(count: u64) -> Cluster {
         let membership = Membership::from_voters((1..=count).map(id));
         let bootstrap = vec![Entry::bootstrap(membership)];
-        Cluster::of_logs(
+        Cluster::from_logs(
             (1..=count).map(|node| (small_config(node), HardState::default(), bootstrap.clone())),
         )
     }
 
     /// A cluster of nodes with these settings and disks.
-    pub(crate) fn of_logs(nodes: impl IntoIterator<Item = (Config, HardState, Vec<Entry>)>) -> Cluster {
+    pub(crate) fn from_logs(nodes: impl IntoIterator<Item = (Config, HardState, Vec<Entry>)>) -> Cluster {
         let node = |(config, hard_state, entries): (Config, HardState, Vec<Entry>)| {
             let disk = Disk { hard_state, entries, damaged: BTreeSet::new() };
             let raft = Raft::new(config.clone(), disk.stored());
@@ -201,16 +201,16 @@ impl Cluster {
 
     /// Starts a node that is not a member yet. Its log is empty, and it knows no other node.
     pub(crate) fn join(&mut self, number: u64) {
-        let joined = Cluster::of_logs([(small_config(number), HardState::default(), Vec::new())]);
+        let joined = Cluster::from_logs([(small_config(number), HardState::default(), Vec::new())]);
         self.nodes.extend(joined.nodes);
     }
 
     /// Builds a cluster with the given logs. The log of node n has the bootstrap entry, and then one entry for each term in `logs[n - 1]`. Entries
     /// with the same index and term are identical on all nodes. The current term of each node is the term of its last entry.
-    pub(crate) fn of_terms(logs: &[&[u64]]) -> Cluster {
+    pub(crate) fn from_terms(logs: &[&[u64]]) -> Cluster {
         let members = 1..=logs.len() as u64;
         let bootstrap = Entry::bootstrap(Membership::from_voters(members.clone().map(id)));
-        Cluster::of_logs(members.zip(logs).map(|(node, terms)| {
+        Cluster::from_logs(members.zip(logs).map(|(node, terms)| {
             let entry = |(position, term): (usize, &u64)| Entry {
                 id: EntryId::new(*term, position as u64 + 2),
                 timestamp_ms: 0,

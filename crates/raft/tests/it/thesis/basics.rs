@@ -29,7 +29,7 @@ fn s3_3_a_newer_term_is_adopted_and_a_leader_steps_down_for_it() {
 }
 
 #[test]
-fn s3_3_a_request_of_an_older_term_is_refused_with_the_newer_one_and_changes_nothing() {
+fn s3_3_request_with_an_older_term_is_rejected() {
     let mut cluster = Cluster::new(3);
     cluster.elect(1);
     cluster.elect(2);
@@ -52,7 +52,7 @@ fn s3_3_a_request_of_an_older_term_is_refused_with_the_newer_one_and_changes_not
 }
 
 #[test]
-fn s3_3_an_answer_of_an_older_term_is_dropped() {
+fn s3_3_response_with_an_older_term_is_dropped() {
     let mut cluster = Cluster::new(3);
     cluster.elect(1);
     cluster.elect(2);
@@ -71,14 +71,14 @@ fn s3_3_an_answer_of_an_older_term_is_dropped() {
 }
 
 #[test]
-fn s3_4_a_node_starts_as_follower_of_nobody() {
+fn s3_4_node_starts_as_follower() {
     let cluster = Cluster::new(3);
     let status = cluster.raft(1).status();
     assert_eq!((status.role, status.leader, status.commit), (Role::Follower, None, Index(0)));
 }
 
 #[test]
-fn s3_4_a_leader_tells_all_that_it_leads_at_every_heartbeat_interval() {
+fn s3_4_leader_sends_periodic_heartbeats() {
     let mut cluster = Cluster::new(3);
     cluster.elect(1);
     for _ in 0..4 {
@@ -137,7 +137,7 @@ fn s3_4_a_candidate_raises_its_term_votes_for_itself_and_asks_all_voters() {
 }
 
 #[test]
-fn s3_4_a_vote_is_given_to_the_first_candidate_of_a_term_only_also_after_a_restart() {
+fn s3_4_one_vote_per_term_even_across_a_restart() {
     let mut cluster = Cluster::new(3);
     let last = EntryId::new(0, 1);
     let granted = |cluster: &mut Cluster, candidate: u64, term: u64| {
@@ -247,7 +247,7 @@ fn s3_5_a_proposal_is_appended_replicated_committed_and_then_applied_everywhere_
 }
 
 #[test]
-fn s3_5_what_a_minority_holds_is_not_committed() {
+fn s3_5_entry_on_a_minority_is_not_committed() {
     let mut cluster = Cluster::new(5);
     cluster.elect(1);
     for cut in [3, 4, 5] {
@@ -260,7 +260,7 @@ fn s3_5_what_a_minority_holds_is_not_committed() {
 }
 
 #[test]
-fn s3_5_entries_are_taken_only_behind_the_entry_that_they_follow() {
+fn s3_5_append_needs_a_matching_previous_entry() {
     // The terms of the follower's log from index 1 on are 0 1 1 4 4.
     for (prev, expected) in [
         ((4, 5), Ok(6)),
@@ -273,7 +273,7 @@ fn s3_5_entries_are_taken_only_behind_the_entry_that_they_follow() {
         ((2, 4), Err((1, 3))),
         ((0, 3), Err((0, 1))),
     ] {
-        let mut cluster = Cluster::of_terms(&[&[], &[1, 1, 4, 4], &[]]);
+        let mut cluster = Cluster::from_terms(&[&[], &[1, 1, 4, 4], &[]]);
         let (prev_term, prev_index) = prev;
         let next = entry(if prev_index == 0 { 0 } else { prev_term.max(1) }, prev_index + 1);
         let entries = if prev_index == 0 { cluster.node(1).disk.entries.clone() } else { vec![next] };
@@ -307,7 +307,7 @@ fn s3_5_figure_7_all_followers_end_with_the_leaders_log() {
     ];
     let mut logs = vec![leader];
     logs.extend(followers);
-    let mut cluster = Cluster::of_terms(&logs);
+    let mut cluster = Cluster::from_terms(&logs);
     // Move node 1 to term 7, so that it campaigns in term 8. It wins with the votes of followers a, b, e and f in figure 7 of the Raft paper.
     // Followers c and d have newer logs than node 1.
     cluster.ask(2, 1, 7, Message::VoteResponse { granted: false, wall_ms: 0 });
@@ -332,10 +332,10 @@ fn s3_5_figure_7_all_followers_end_with_the_leaders_log() {
 /// To find where a follower's log matches its own, the leader needs one attempt for each conflicting term, not one for each conflicting entry (thesis
 /// 3.5). Known bug R26 (async-raft 6d53aa1).
 #[test]
-fn s3_5_a_refusal_skips_a_whole_term_of_conflicting_entries() {
+fn s3_5_rejection_skips_a_whole_conflicting_term() {
     let leader: Vec<u64> = [vec![1; 10], vec![3; 300]].concat();
     let follower: Vec<u64> = [vec![1; 10], vec![2; 400]].concat();
-    let mut cluster = Cluster::of_terms(&[&leader, &follower, &leader]);
+    let mut cluster = Cluster::from_terms(&[&leader, &follower, &leader]);
     cluster.step(1, Input::Campaign);
     let mut refusals = 0;
     while let Some(envelope) = cluster.network.pop_front() {
@@ -353,7 +353,7 @@ fn s3_6_1_a_vote_goes_only_to_a_log_that_is_at_least_as_new() {
         [(3, 4, true), (3, 5, true), (4, 2, true), (3, 3, false), (2, 9, false), (0, 1, false)]
     {
         for pre_vote in [false, true] {
-            let mut cluster = Cluster::of_terms(&[&[], &[1, 1, 3], &[]]);
+            let mut cluster = Cluster::from_terms(&[&[], &[1, 1, 3], &[]]);
             let last = EntryId::new(term, index);
             let request = if pre_vote {
                 Message::PreVoteRequest { last, two_voters: false }
@@ -376,7 +376,7 @@ fn s3_6_1_a_vote_goes_only_to_a_log_that_is_at_least_as_new() {
 #[test]
 fn s3_6_2_figure_8_an_entry_of_an_older_term_is_not_committed_by_counting() {
     // Figure 3.7 (a), (b): n1 led term 2 and replicated 2:3 to n2; n5 led term 3 and holds 3:3.
-    let mut cluster = Cluster::of_terms(&[&[1, 2], &[1, 2], &[1], &[1], &[1, 3]]);
+    let mut cluster = Cluster::from_terms(&[&[1, 2], &[1, 2], &[1], &[1], &[1, 3]]);
     // Figure 3.7 (c): n1 leads term 4 and replicates 2:3 to n3. Its own no-op is lost.
     cluster.cut(5);
     cluster.ask(2, 1, 3, Message::VoteResponse { granted: false, wall_ms: 0 });
@@ -412,8 +412,8 @@ fn s3_6_2_figure_8_an_entry_of_an_older_term_is_not_committed_by_counting() {
 
 /// Figure 3.7 (e) of the thesis: an entry of the leader's own term commits the older one before it.
 #[test]
-fn s3_6_2_an_entry_of_the_own_term_commits_all_before_it() {
-    let mut cluster = Cluster::of_terms(&[&[1, 2], &[1, 2], &[1], &[1], &[1, 3]]);
+fn s3_6_2_entry_of_the_current_term_commits_earlier_ones() {
+    let mut cluster = Cluster::from_terms(&[&[1, 2], &[1, 2], &[1], &[1], &[1, 3]]);
     cluster.cut(5);
     cluster.ask(2, 1, 3, Message::VoteResponse { granted: false, wall_ms: 0 });
     cluster.elect(1);
@@ -489,7 +489,7 @@ fn s3_8_a_vote_and_an_acknowledgement_wait_for_the_disk() {
 }
 
 #[test]
-fn s3_8_a_refusal_and_a_heartbeats_answer_do_not_wait() {
+fn s3_8_refusals_and_heartbeat_responses_do_not_wait() {
     let mut cluster = Cluster::new(3);
     cluster.slow_disks = [id(3)].into();
     assert!(
@@ -525,7 +525,7 @@ fn s3_8_a_refusal_and_a_heartbeats_answer_do_not_wait() {
 }
 
 #[test]
-fn s3_8_the_commit_index_is_learned_anew_after_a_restart_and_nothing_is_lost() {
+fn s3_8_commit_index_is_relearned_after_a_restart() {
     let mut cluster = Cluster::new(3);
     cluster.elect(1);
     cluster.propose(1, b"a");

@@ -13,7 +13,7 @@ use crate::support::cluster::{Cluster, entries_of, heartbeat_response, id};
 ///
 /// See bug R05 (openraft, one-way isolation) in docs/known-bugs.md.
 #[test]
-fn s6_2_a_leader_that_no_quorum_answers_steps_down() {
+fn s6_2_leader_without_a_quorum_steps_down() {
     let mut cluster = Cluster::new(3);
     cluster.elect(1);
     cluster.cuts = [(id(2), id(1)), (id(3), id(1))].into();
@@ -21,7 +21,7 @@ fn s6_2_a_leader_that_no_quorum_answers_steps_down() {
     assert_eq!(cluster.raft(1).role(), Role::Leader);
     cluster.tick(1);
     assert_eq!(cluster.raft(1).role(), Role::Follower);
-    let reason = "no quorum answered within the election timeout";
+    let reason = "no quorum responded within the election timeout";
     assert!(cluster.node(1).events.contains(&RaftEvent::SteppedDown { term: Term(1), reason }));
     cluster.tick(60);
     let leaders = cluster.leaders();
@@ -30,7 +30,7 @@ fn s6_2_a_leader_that_no_quorum_answers_steps_down() {
 
 /// A leader whose disk hangs gives up leadership, because it can answer no client. In a cluster of two voters the leader stays, because the other voter is no quorum alone.
 #[test]
-fn s6_2_a_leader_whose_own_disk_stands_makes_room_where_the_others_are_a_quorum() {
+fn s6_2_leader_with_a_hanging_disk_steps_down_if_the_others_are_a_quorum() {
     let mut cluster = Cluster::new(3);
     cluster.elect(1);
     cluster.settle();
@@ -115,7 +115,7 @@ fn s6_2_votes_are_refused_while_a_leader_is_heard() {
 
 /// If an operator forces an election, voters grant their votes even while they still receive heartbeats from the current leader.
 #[test]
-fn s6_2_a_forced_election_is_heard_while_a_leader_lives() {
+fn s6_2_forced_election_overrides_a_live_leader() {
     let mut cluster = Cluster::new(3);
     cluster.elect(1);
     cluster.elect(2);
@@ -220,7 +220,7 @@ fn s6_4_a_single_voter_serves_reads_alone() {
 }
 
 #[test]
-fn s9_6_a_node_that_is_cut_off_raises_no_term_and_disturbs_nobody_when_it_comes_back() {
+fn s9_6_isolated_node_keeps_its_term_and_does_not_disrupt() {
     let mut cluster = Cluster::new(3);
     cluster.elect(1);
     cluster.cut(3);
@@ -256,8 +256,8 @@ fn s9_6_a_pre_vote_changes_nothing_at_the_voter() {
 #[test]
 fn s9_6_nodes_of_a_lower_term_are_never_stuck_below_a_higher_one() {
     // Only n1 has term 9, with an old log. n2 and n3 have newer logs and term 2.
-    let mut cluster = Cluster::of_terms(&[&[9], &[1, 2], &[1, 2]]);
-    let mut other = Cluster::of_terms(&[&[], &[1, 2], &[1, 2]]);
+    let mut cluster = Cluster::from_terms(&[&[9], &[1, 2], &[1, 2]]);
+    let mut other = Cluster::from_terms(&[&[], &[1, 2], &[1, 2]]);
     other.ask(2, 1, 9, Message::VoteResponse { granted: false, wall_ms: 0 });
     // If n1 has the newest log, it wins. Otherwise n2 or n3 wins, in a term above 9.
     cluster.tick(80);
@@ -273,7 +273,7 @@ fn s9_6_nodes_of_a_lower_term_are_never_stuck_below_a_higher_one() {
 ///
 /// Regression test for bugs T2 and T11 in docs/known-bugs.md.
 #[test]
-fn s9_6_a_node_of_a_higher_term_and_a_leader_find_together() {
+fn s9_6_leader_and_node_with_a_higher_term_converge() {
     let mut cluster = Cluster::new(3);
     cluster.elect(1);
     cluster.cut(3);
@@ -289,7 +289,7 @@ fn s9_6_a_node_of_a_higher_term_and_a_leader_find_together() {
 
 /// A granted pre-vote that arrives late does not start a second election. Known bug R03 (openraft 511f33c).
 #[test]
-fn s9_6_a_pre_vote_that_comes_late_is_void() {
+fn s9_6_late_pre_vote_is_ignored() {
     let mut cluster = Cluster::new(3);
     while cluster.raft(1).role() != Role::PreCandidate {
         cluster.step(1, Input::Tick { elapsed: 1, wall_ms: 0 });
@@ -350,7 +350,7 @@ fn s10_2_2_the_proposals_of_a_turn_are_one_write_and_one_message_for_each_peer()
 }
 
 #[test]
-fn s10_2_2_a_leader_sends_on_before_earlier_messages_are_answered() {
+fn s10_2_2_leader_pipelines_appends() {
     let mut cluster = Cluster::new(3);
     cluster.elect(1);
     cluster.propose(1, b"a");
@@ -372,7 +372,7 @@ fn s10_2_2_a_leader_sends_on_before_earlier_messages_are_answered() {
 
 /// Timestamps are the only clock for `apply`. They never decrease, even if the leaders' clocks go backwards.
 #[test]
-fn s6_3_timestamps_never_fall_along_the_log() {
+fn s6_3_timestamps_never_decrease_along_the_log() {
     let mut cluster = Cluster::new(3);
     cluster.elect(1);
     for (number, timestamp_ms) in [(1, 500), (1, 100), (2, 50), (2, 600)] {

@@ -36,7 +36,7 @@ fn has_leftovers(disk: &SimDisk) -> bool {
 /// If the disk has no space for a whole list of writes, the log still stores as many writes from the front of the list as fit. Here the first write
 /// is a vote, and it must become durable.
 #[test]
-fn of_writes_that_find_no_room_together_those_in_front_that_fit_are_written() {
+fn leading_writes_that_fit_succeed() {
     let disk = sim();
     let (mut log, _) = open(&disk, 8192).unwrap();
     persist(&mut log, 1, None, &commands(1, 2..=20)).unwrap();
@@ -87,7 +87,7 @@ fn a_prepared_segment_may_arrive_late() {
 /// - The allocation fails because the disk is full. The log keeps working, and repeats its request in the next segment.
 /// - The allocation succeeds, and then the disk becomes full. The log can still write to the allocated file.
 #[test]
-fn a_segment_is_prepared_while_there_is_room() {
+fn segment_is_preallocated_while_there_is_space() {
     let disk = sim();
     let segments = || disk.names().iter().filter(|name| name.ends_with(".seg")).count();
     let (mut log, _) = open(&disk, 8192).unwrap();
@@ -118,7 +118,7 @@ fn a_segment_is_prepared_while_there_is_room() {
 
 /// A segment of 8 KiB or more reserves space for a vote.
 #[test]
-fn every_segment_keeps_room_for_a_vote() {
+fn every_segment_reserves_space_for_a_vote() {
     for segment_bytes in [8192, 16 << 10, 64 << 10] {
         for bytes in [10, 300, 700] {
             let disk = sim();
@@ -170,8 +170,7 @@ fn install_on_a_full_disk(disk: &SimDisk, skipped: u64) -> Result<bool, LogError
 }
 
 #[test]
-fn an_install_that_finds_no_room_is_finished_later_and_a_crash_on_the_way_leaves_the_old_log_or_the_new_one()
-{
+fn install_on_a_full_disk_is_retried_and_crash_safe() {
     let mut refusals = 0;
     for skipped in 0..10 {
         let whole = sim();
@@ -203,7 +202,7 @@ fn an_install_that_finds_no_room_is_finished_later_and_a_crash_on_the_way_leaves
 /// On a full disk, compaction cannot record the new beginning of the log. It then removes older snapshots but no segment. A retry
 /// succeeds when there is space.
 #[test]
-fn compaction_without_room_keeps_the_log_whole_and_is_tried_again() {
+fn compaction_on_a_full_disk_is_retried() {
     let disk = sim();
     let (mut log, _) = open(&disk, 4096).unwrap();
     for number in 1..=12 {
@@ -227,7 +226,7 @@ fn compaction_without_room_keeps_the_log_whole_and_is_tried_again() {
 
 /// The disk becomes full at each possible step of writing a snapshot. Each time the incomplete file is removed, and the older files are unchanged.
 #[test]
-fn a_snapshot_that_finds_no_room_leaves_nothing_behind() {
+fn snapshot_on_a_full_disk_leaves_no_files() {
     let (before, last) = (EntryId::new(1, 5), EntryId::new(1, 9));
     for skipped in 0.. {
         let disk = sim();
@@ -257,7 +256,7 @@ fn a_snapshot_that_finds_no_room_leaves_nothing_behind() {
 
 /// `PEERS` grows with each new peer. On a full disk it stays unchanged, and the handshake is refused and repeated later.
 #[test]
-fn a_peer_that_cannot_be_remembered_for_want_of_room_is_met_again_later() {
+fn recording_a_peer_on_a_full_disk_is_retried() {
     let disk = sim();
     let dir = DataDir::open(disk.clone()).unwrap();
     let [node, known, met] = [1, 2, 3].map(quorate_raft::types::NodeId::new);

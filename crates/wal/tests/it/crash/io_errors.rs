@@ -58,7 +58,7 @@ fn a_failed_sync_within_a_rotation_poisons_the_log() {
 }
 
 #[test]
-fn a_full_disk_is_told_apart_leaves_the_log_as_it_was_and_votes_still_fit() {
+fn full_disk_is_not_fatal_and_votes_still_fit() {
     let disk = sim();
     let (mut log, _) = open(&disk, 8192).unwrap();
     disk.set_rate(Fault::Full, 1000);
@@ -125,7 +125,7 @@ fn several_writes_become_one_batch_and_the_last_number_is_attested() {
 }
 
 #[test]
-fn more_terms_than_a_footer_names_and_a_batch_larger_than_a_segment_are_kept() {
+fn many_terms_and_oversized_batches_round_trip() {
     let disk = sim();
     let (mut log, _) = open(&disk, 4096).unwrap();
     let entries: Vec<Entry> = (2..=100).map(|index| command(index, index, 200)).collect();
@@ -160,7 +160,7 @@ fn recovery_keeps_the_newest_entries_that_fit_and_at_least_one() {
 /// A reader thread gets the entries of its `ReadPlan` even while the writer truncates and replaces these entries. Each read names its file offset, so
 /// the two threads share no file cursor. Known bug R63.
 #[test]
-fn a_reader_on_another_thread_sees_what_was_planned_while_the_writer_goes_on() {
+fn read_plan_works_while_the_log_is_written() {
     let dir = tempfile::tempdir().unwrap();
     let disk = RealDisk::open(dir.path()).unwrap();
     let (mut log, _) = open(&disk, 256 << 10).unwrap();
@@ -185,7 +185,7 @@ fn a_reader_on_another_thread_sees_what_was_planned_while_the_writer_goes_on() {
 
 /// A byte that changed on the disk after the log was opened is never sent to a peer.
 #[test]
-fn a_read_checks_what_it_serves() {
+fn reads_verify_checksums() {
     let disk = sim();
     let (mut log, _) = open(&disk, 4096).unwrap();
     persist(&mut log, 1, None, &commands(1, 2..=4)).unwrap();
@@ -201,7 +201,7 @@ fn a_read_checks_what_it_serves() {
 /// If a peer loses its data directory and creates a new one, the peer has a new incarnation. This node refuses that peer with the error
 /// `OtherIncarnation`. Known bug T87.
 #[test]
-fn a_directory_of_another_node_or_cluster_and_a_peer_with_another_store_are_refused() {
+fn wrong_node_cluster_or_incarnation_is_refused() {
     let disk = sim();
     let dir = DataDir::open(disk.clone()).unwrap();
     assert!(matches!(DataDir::open(disk.clone()), Err(LogError::InUse)));
@@ -245,7 +245,7 @@ fn peers_are_remembered_up_to_a_bound() {
 /// A temporary read error while the log is opened is reported as an I/O error, never as damage. The test includes the read of a segment that an
 /// interrupted snapshot install left behind. Known bug Q23.
 #[test]
-fn a_failed_read_at_a_start_is_not_called_damage() {
+fn read_error_at_startup_is_not_reported_as_damage() {
     let disk = sim();
     let (mut log, _) = open(&disk, 4096).unwrap();
     persist(&mut log, 1, Some(vote(1, 1)), &commands(1, 2..=40)).unwrap();

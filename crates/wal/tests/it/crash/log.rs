@@ -149,7 +149,7 @@ fn a_crash_within_recovery_loses_nothing() {
 /// Recovers one log from many failures in a row. After a failed sync, the page cache may hold data that is not on the disk (R59,
 /// T78). If only the process restarts, the log that it recovers must still survive the next power failure.
 #[test]
-fn recovery_goes_on_through_crash_after_crash() {
+fn recovery_survives_repeated_crashes() {
     for seed in 0..40 {
         let disk = SimDisk::new(Rng::stream(seed, "disk"));
         let mut rng = Rng::stream(seed, "rounds");

@@ -134,11 +134,11 @@ impl Model {
         assert!(self.states.iter().all(|before| before.hard_state.term.0 < term));
         self.states.push(State { hard_state: vote(term, 0), ..state.clone() });
         state.hard_state = hard_state;
-        let behind: Vec<Entry> =
+        let following: Vec<Entry> =
             (through + 1..=through + rng.below(3)).map(|index| command(term, index, 40)).collect();
         self.states.push(state.clone());
-        state.entries.extend(behind.clone());
-        self.put(log, state, Some(hard_state), Some(&meta), &behind)?;
+        state.entries.extend(following.clone());
+        self.put(log, state, Some(hard_state), Some(&meta), &following)?;
         self.committed = through;
         self.snapshot = Some(meta.last);
         assert!(log.base() == meta.last, "the log begins where the snapshot ends");
@@ -169,7 +169,7 @@ impl Model {
             assert_eq!(stored.snapshot, Some(covers(*last)));
             assert!(
                 stored.base.index <= last.index && last.index <= stored.last.index,
-                "log and snapshot meet"
+                "no gap between snapshot and log"
             );
             let at = usize::try_from(last.index.0 - 1).unwrap();
             assert!(found.entries[at].id == *last, "the snapshot ends with an entry of the log");
@@ -218,7 +218,7 @@ fn run(seed: u64, stop_after: Option<u64>) -> (SimDisk, Model) {
 }
 
 #[test]
-fn a_crash_at_every_change_and_sync_leaves_a_snapshot_and_a_log_that_meet() {
+fn a_crash_at_any_point_leaves_no_gap_between_snapshot_and_log() {
     let (mut points, mut compacted, mut received) = (0, 0, 0);
     for seed in 0..4 {
         let (disk, model) = run(seed, None);

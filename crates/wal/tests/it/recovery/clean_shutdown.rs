@@ -66,17 +66,17 @@ fn check_refused(disk: &SimDisk, words: &str) {
 }
 
 #[test]
-fn an_older_copy_of_the_last_segment_is_missed_after_an_orderly_stop() {
+fn older_last_segment_is_detected_after_a_clean_shutdown() {
     let (before, disk) = stopped_twice();
     put_back(&disk, &before, LAST_SEGMENT);
-    check_refused(&disk, "but CLOSED says that this was durable");
+    check_refused(&disk, "according to CLOSED it was durable");
     // An older copy of the whole data directory is consistent, so the log opens. Only the peers can detect such a copy.
     let (_, stored) = open(&before, SEGMENT_BYTES).unwrap();
     assert_eq!((stored.last, stored.hard_state), (EntryId::new(1, 13), vote(12, 1)));
 }
 
 #[test]
-fn an_older_closed_is_refused_and_does_not_cut_the_log() {
+fn older_closed_file_is_refused() {
     let (before, disk) = stopped_twice();
     let alone = disk.fork(Rng::new(3));
     put_back(&alone, &before, FILES[0]);
@@ -84,7 +84,7 @@ fn an_older_closed_is_refused_and_does_not_cut_the_log() {
     for name in FILES {
         put_back(&disk, &before, name);
     }
-    check_refused(&disk, "but when the node was stopped it reached");
+    check_refused(&disk, "but at shutdown it extended");
 }
 
 #[test]
@@ -110,7 +110,7 @@ fn a_log_without_closed_or_with_one_of_the_two_is_opened() {
 }
 
 #[test]
-fn an_older_copy_of_peers_is_missed_and_a_missing_one_too() {
+fn older_or_missing_peers_file_is_detected() {
     let (before, disk) = stopped_twice();
     put_back(&disk, &before, "PEERS");
     assert!(identity(&disk).is_ok(), "alone it looks whole");
@@ -136,7 +136,7 @@ fn each_start_that_a_peer_has_seen_gives_the_next_start_a_higher_number() {
 }
 
 #[test]
-fn closed_is_durably_gone_before_the_first_change_and_not_before() {
+fn closed_is_removed_by_the_first_change() {
     let (_, disk) = stopped_twice();
     drop(open(&disk, SEGMENT_BYTES).unwrap());
     disk.crash_keeping_all();

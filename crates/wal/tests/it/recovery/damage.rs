@@ -120,7 +120,7 @@ fn open_all(disk: &SimDisk) -> Option<Stored> {
 /// A crash before the sync can leave the last batch incomplete. Recovery removes that batch and keeps all earlier batches. See cases T1, T2 and T3 in
 /// `docs/log-format.md`.
 #[test]
-fn an_unfinished_batch_at_the_end_is_cut() {
+fn torn_tail_is_truncated() {
     let (disk, stored) = sound();
     let (start, footer) = last_batch(&disk);
     let zero = |from: usize, len: usize| changed(&segment(3), |bytes| bytes[from..from + len].fill(0));
@@ -135,7 +135,7 @@ fn an_unfinished_batch_at_the_end_is_cut() {
 /// A sector of the last batch has wrong bytes but is not empty. A crash cannot cause that, so the log reports damage.
 /// See cases D1, D2 and R1 in `docs/log-format.md`.
 #[test]
-fn a_damaged_batch_at_the_end_is_not_taken_for_an_unfinished_one() {
+fn damaged_last_batch_is_not_mistaken_for_a_torn_tail() {
     let (start, footer) = last_batch(&sound().0);
     let flip = |at: usize| changed(&segment(3), |bytes| bytes[at] ^= 0x10);
     check_damage(flip(start + 50), &segment(3), start as u64, "checksum");
@@ -146,12 +146,12 @@ fn a_damaged_batch_at_the_end_is_not_taken_for_an_unfinished_one() {
 
 /// Case D11: a batch reads as zeros, although a later batch records that it was synced. The log reports damage, not a torn tail.
 #[test]
-fn a_hole_that_a_later_batch_calls_durable_is_damage() {
+fn missing_sectors_that_were_durable_are_damage() {
     let (disk, _) = sound();
     let (start, _) = last_batch(&disk);
     assert!(start > SECTOR, "the last segment has a batch before the last one");
     let hole = changed(&segment(3), |bytes| bytes[SECTOR..start].fill(0));
-    check_damage(hole, &segment(3), SECTOR as u64, "says that this was durable");
+    check_damage(hole, &segment(3), SECTOR as u64, "it was durable");
 }
 
 /// Case D12 (T83): the disk wrote the last batch to a wrong offset of the segment.
@@ -166,12 +166,12 @@ fn a_misplaced_batch_is_damage() {
         bytes[to..].copy_from_slice(&batch);
     });
     let to = SEGMENT_BYTES - (footer + SECTOR - start) as u64;
-    check_damage(moved, &segment(3), to, "this is the batch that belongs");
+    check_damage(moved, &segment(3), to, "misdirected write");
 }
 
 /// The log reports damage if whole files were replaced, truncated or deleted. See cases D4 to D10, D13 and D14 in `docs/log-format.md`.
 #[test]
-fn a_segment_that_is_gone_swapped_emptied_or_older_is_damage() {
+fn missing_swapped_empty_or_older_segment_is_damage() {
     let reopened = |disk: &SimDisk| open(disk, SEGMENT_BYTES).map(|(_, stored)| stored);
     for (gone, words) in [(1, "missing"), (2, "missing")] {
         let (disk, _) = sound();
@@ -181,27 +181,27 @@ fn a_segment_that_is_gone_swapped_emptied_or_older_is_damage() {
     let (disk, _) = sound();
     disk.delete(&segment(3));
     assert!(
-        matches!(reopened(&disk), Err(LogError::Corrupt { reason: what, .. }) if what.contains("goes on in"))
+        matches!(reopened(&disk), Err(LogError::Corrupt { reason: what, .. }) if what.contains("continues in"))
     );
 
     let (disk, _) = sound();
     for number in 1..=3 {
         disk.delete(&segment(number));
     }
-    check_damage(reopened(&disk), &segment(1), 0, "the log was here and is gone");
+    check_damage(reopened(&disk), &segment(1), 0, "log was lost");
 
     let (disk, _) = sound();
     let (two, three) = (disk.contents(&segment(2)).unwrap(), disk.contents(&segment(3)).unwrap());
     disk.overwrite(&segment(2), &three);
     disk.overwrite(&segment(3), &two);
-    check_damage(reopened(&disk), &segment(2), 0, "holds segment 3");
+    check_damage(reopened(&disk), &segment(2), 0, "contains segment 3");
 
     for number in 1..=3 {
         check_damage(
             changed(&segment(number), |bytes| bytes.fill(0)),
             &segment(number),
             0,
-            "first bytes are wrong",
+            "bad magic number",
         );
         let short = changed(&segment(number), |bytes| bytes.truncate(SECTOR));
         check_damage(short, &segment(number), SECTOR as u64, "bytes instead of");
@@ -210,9 +210,11 @@ fn a_segment_that_is_gone_swapped_emptied_or_older_is_damage() {
         let seal = bytes.chunks(SECTOR).rposition(|sector| sector.iter().any(|byte| *byte != 0)).unwrap();
         bytes[seal * SECTOR..].fill(0);
     });
-    assert!(matches!(unsealed, Err(LogError::Corrupt { reason: what, .. }) if what.contains("no seal")));
-    let behind = changed(&segment(1), |bytes| *bytes.last_mut().unwrap() = 1);
-    assert!(matches!(behind, Err(LogError::Corrupt { reason: what, .. }) if what.contains("after the seal")));
+    assert!(matches!(unsealed, Err(LogError::Corrupt { reason: what, .. }) if what.contains("not sealed")));
+    let after_seal = changed(&segment(1), |bytes| *bytes.last_mut().unwrap() = 1);
+    assert!(
+        matches!(after_seal, Err(LogError::Corrupt { reason: what, .. }) if what.contains("after the segment's seal"))
+    );
 
     let (disk, _) = sound();
     disk.delete("LOG");
@@ -223,7 +225,7 @@ fn a_segment_that_is_gone_swapped_emptied_or_older_is_damage() {
 /// A node that has connected to peers and then lost its log must not start with a new, empty log. The node still has its identity, so its peers would
 /// accept it, and it could vote twice in the same term. Known bug R49.
 #[test]
-fn a_log_that_is_gone_is_not_made_anew_once_peers_were_met() {
+fn lost_log_is_not_recreated_once_peers_are_known() {
     let (disk, _) = sound();
     for name in ["LOG".to_owned(), segment(3), segment(2), segment(1)] {
         disk.delete(&name);
@@ -233,7 +235,7 @@ fn a_log_that_is_gone_is_not_made_anew_once_peers_were_met() {
 
 /// A data directory that lost its identity must not get a new one, because its peers know the old one.
 #[test]
-fn a_log_without_the_identity_of_its_store_is_refused_and_nothing_changes() {
+fn log_without_a_node_file_is_refused() {
     let (disk, _) = sound();
     for name in ["NODE".to_owned(), "LOG".to_owned(), "PEERS".to_owned(), segment(3), segment(2)] {
         disk.delete(&name);
@@ -241,7 +243,7 @@ fn a_log_without_the_identity_of_its_store_is_refused_and_nothing_changes() {
         let wanted = Owner { cluster: CLUSTER, node: quorate_raft::types::NodeId::new(1) };
         let found = Identity::open_or_create(&dir, wanted, 78).unwrap_err();
         let LogError::Corrupt { file, reason: what, .. } = &found else { panic!("{found}") };
-        assert!(file == "NODE" && what.contains("is missing, but a log is here"), "{found}");
+        assert!(file == "NODE" && what.contains("is missing, but there is a log"), "{found}");
     }
     let dir = DataDir::open(disk.clone()).unwrap();
     disk.delete(&segment(1));
@@ -261,7 +263,7 @@ fn a_segment_of_another_history_is_damage_and_one_of_another_cluster_is_named() 
     };
     let (disk, _) = sound();
     disk.overwrite(&segment(2), &other_history().contents(&segment(2)).unwrap());
-    check_damage(open(&disk, SEGMENT_BYTES).map(|(_, stored)| stored), &segment(2), 0, "does not follow");
+    check_damage(open(&disk, SEGMENT_BYTES).map(|(_, stored)| stored), &segment(2), 0, "does not continue");
 
     let (disk, _) = sound();
     let cluster = ClusterId([9; 16]);
@@ -280,7 +282,7 @@ fn a_segment_of_another_history_is_damage_and_one_of_another_cluster_is_named() 
 /// A disk that reports a sync without doing it is outside of the crash model. The log still notices it if anything
 /// was written afterwards.
 #[test]
-fn a_sync_that_did_nothing_is_noticed_when_the_log_went_on() {
+fn lost_sync_is_detected_if_later_batches_exist() {
     let mut noticed = 0;
     for seed in 0..40 {
         let disk = SimDisk::new(Rng::new(seed));

@@ -284,7 +284,7 @@ fn directories(closed: bool) -> Vec<Directory> {
 }
 
 #[test]
-fn of_a_thousand_damages_to_a_stopped_node_none_loses_anything_silently() {
+fn random_damage_never_loses_data_silently() {
     let directories = directories(true);
     let compacted =
         directories.iter().filter(|directory| !directory.files.contains_key("wal/0000000000000001.seg"));
@@ -304,7 +304,7 @@ fn of_a_thousand_damages_to_a_stopped_node_none_loses_anything_silently() {
 /// If a node was killed and the disk then loses the very end of its log, recovery cannot detect the loss. The recovered log must
 /// then equal an earlier state of the node.
 #[test]
-fn after_a_crash_only_what_the_disk_took_back_at_the_very_end_is_not_found_out() {
+fn after_a_crash_only_a_lost_tail_goes_undetected() {
     let directories = directories(false);
     let table = run(&directories, 400, 1, 3);
     table.print("400 single damages to nodes that were killed");
@@ -314,7 +314,7 @@ fn after_a_crash_only_what_the_disk_took_back_at_the_very_end_is_not_found_out()
 
 /// Tests the test oracle itself: it must reject a log that has silently lost or changed entries, or has forgotten a vote.
 #[test]
-fn a_log_that_cuts_forgets_or_goes_back_would_be_found_out() {
+fn oracle_detects_truncated_forgetful_and_rolled_back_logs() {
     let place = Place::new();
     let made = |votes: bool, entries: &[Entry]| {
         let disk = place.write(&Files::new()).clone();

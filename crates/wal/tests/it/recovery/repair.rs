@@ -165,7 +165,7 @@ fn sectors_of_a_durable_batch_that_were_zeroed_are_damage_and_no_torn_tail() {
 }
 
 #[test]
-fn what_stands_behind_the_end_of_a_log_that_was_closed_means_nothing() {
+fn data_after_a_cleanly_closed_log_is_ignored() {
     let (disk, _) = sound(false);
     let bytes = disk.contents(&segment(3)).unwrap();
     let end = (bytes.iter().rposition(|byte| *byte != 0).unwrap() + 1).next_multiple_of(SECTOR);
@@ -187,8 +187,8 @@ fn what_stands_behind_the_end_of_a_log_that_was_closed_means_nothing() {
 
 /// The disk writes the last batch to a wrong offset, perhaps over older batches. The loss must not go unnoticed. Known bug T83.
 #[test]
-fn a_write_that_went_elsewhere_in_its_segment_is_never_lost_silently() {
-    let (mut ended, mut behind) = (BTreeMap::new(), 0);
+fn misdirected_write_is_never_lost_silently() {
+    let (mut ended, mut misdirected) = (BTreeMap::new(), 0);
     for seed in 0..300 {
         let disk = SimDisk::new(Rng::new(seed));
         let wanted = Owner { cluster: CLUSTER, node: NodeId::new(1) };
@@ -207,13 +207,13 @@ fn a_write_that_went_elsewhere_in_its_segment_is_never_lost_silently() {
         let outcome = truth.check(&disk, 32 << 10).unwrap_or_else(|what| panic!("seed {seed}: {what}"));
         *ended.entry(outcome).or_insert(0) += 1;
         let refused = open_damaged(&disk, 32 << 10).err().map(|error| error.to_string());
-        behind += u64::from(refused.is_some_and(|words| words.contains("this is the batch that belongs")));
+        misdirected += u64::from(refused.is_some_and(|words| words.contains("misdirected write")));
     }
-    assert!(ended[&Outcome::Refused] > 250 && behind > 100, "{ended:?} {behind}");
+    assert!(ended[&Outcome::Refused] > 250 && misdirected > 100, "{ended:?} {misdirected}");
 }
 
 #[test]
-fn the_last_write_is_found_out_when_it_went_into_another_segment() {
+fn last_write_misdirected_to_another_segment_is_detected() {
     let (disk, truth) = sound(false);
     let (last_file, start) = place(&disk, "batch 8");
     let (file, at) = place(&disk, "command 2:9");
@@ -229,7 +229,7 @@ fn the_last_write_is_found_out_when_it_went_into_another_segment() {
     let error = open_damaged(&disk, SEGMENT_BYTES).map(|_| ()).unwrap_err();
     assert!(
         matches!(&error, LogError::Corrupt { file: named, reason: what, .. }
-        if *named == file && what.contains("this is the batch that belongs")),
+        if *named == file && what.contains("misdirected write")),
         "{error}"
     );
 }
@@ -303,7 +303,7 @@ fn a_damaged_batch_stays_damaged_when_the_proof_that_it_was_durable_is_gone() {
 }
 
 #[test]
-fn a_conflict_removes_the_damage_that_it_cuts() {
+fn truncation_removes_damaged_entries() {
     let (disk, truth) = sound(false);
     flip(&disk, &[place(&disk, "command 2:6"), place(&disk, "command 3:12")]);
     let (mut log, _) = open_damaged(&disk, SEGMENT_BYTES).unwrap();
@@ -318,8 +318,8 @@ fn a_conflict_removes_the_damage_that_it_cuts() {
 }
 
 #[test]
-#[should_panic(expected = "stands in the log with exactly this id")]
-fn an_entry_of_another_term_is_no_repair() {
+#[should_panic(expected = "a repaired entry is in the log")]
+fn repair_with_another_term_panics() {
     let (disk, _) = sound(false);
     flip(&disk, &[place(&disk, "command 2:6")]);
     let (mut log, _) = open_damaged(&disk, SEGMENT_BYTES).unwrap();
@@ -334,7 +334,7 @@ fn an_entry_of_another_term_is_no_repair() {
 }
 
 /// A log that begins after a snapshot; its last entry has index 40.
-fn behind_a_snapshot() -> (SimDisk, EntryId) {
+fn after_a_snapshot() -> (SimDisk, EntryId) {
     let disk = SimDisk::new(Rng::new(1));
     let (mut log, _) = open(&disk, 4096).unwrap();
     for number in 1..=39 {
@@ -350,10 +350,10 @@ fn behind_a_snapshot() -> (SimDisk, EntryId) {
 const SNAPSHOT: &str = "snapshot/000000000000001e-0000000000000001.taken";
 
 #[test]
-fn a_lost_snapshot_is_said_and_one_from_a_peer_takes_its_place_without_cutting_the_log() {
-    let len = behind_a_snapshot().0.contents(SNAPSHOT).unwrap().len();
+fn lost_snapshot_is_reported_and_replaced_without_truncation() {
+    let len = after_a_snapshot().0.contents(SNAPSHOT).unwrap().len();
     for at in [9, 100, 511, 520, len - 1, len] {
-        let (disk, base) = behind_a_snapshot();
+        let (disk, base) = after_a_snapshot();
         if at == len {
             disk.delete(SNAPSHOT);
         } else {
@@ -382,7 +382,7 @@ fn a_lost_snapshot_is_said_and_one_from_a_peer_takes_its_place_without_cutting_t
         };
         log.write(&[content]).unwrap();
         log.sync().unwrap();
-        assert_eq!((log.base(), log.last()), (last, EntryId::new(1, 40)), "what stands behind is promised");
+        assert_eq!((log.base(), log.last()), (last, EntryId::new(1, 40)), "later entries were acknowledged");
         drop(log);
         disk.crash_losing_all();
         let (_, stored) = open(&disk, 4096).unwrap();
@@ -393,8 +393,8 @@ fn a_lost_snapshot_is_said_and_one_from_a_peer_takes_its_place_without_cutting_t
 }
 
 #[test]
-fn an_older_snapshot_that_meets_the_log_is_used_instead_of_a_damaged_one() {
-    let (disk, base) = behind_a_snapshot();
+fn older_snapshot_replaces_a_damaged_one() {
+    let (disk, base) = after_a_snapshot();
     take(&disk, EntryId::new(1, 35), 400).unwrap();
     flip(&disk, &[("snapshot/0000000000000023-0000000000000001.taken".to_owned(), 530)]);
     let (log, stored) = open_damaged(&disk, 4096).unwrap();
@@ -409,13 +409,13 @@ fn an_older_snapshot_that_meets_the_log_is_used_instead_of_a_damaged_one() {
 }
 
 #[test]
-fn damage_below_a_snapshot_is_not_missed() {
+fn damage_covered_by_a_snapshot_needs_no_repair() {
     let (disk, truth) = sound(false);
     take(&disk, EntryId::new(2, 8), 400).unwrap();
     flip(&disk, &[place(&disk, "command 2:6"), place(&disk, "command 1:3"), place(&disk, "command 3:12")]);
     let (log, stored) = open_damaged(&disk, SEGMENT_BYTES).unwrap();
     assert_eq!(stored.damaged, [EntryId::new(3, 12)]);
-    assert_eq!(stored.base, EntryId::new(2, 6), "the log begins behind what is damaged and covered");
+    assert_eq!(stored.base, EntryId::new(2, 6), "the log begins after the covered damage");
     assert_eq!(log.plan(Index(7), Index(11), 9000).unwrap().read(&disk).unwrap(), truth.entries[6..11]);
     drop(log);
     // The install of a snapshot that covers the last damaged entry completes the repair.
@@ -455,9 +455,9 @@ fn a_crash_at_every_change_and_sync_of_a_repair_keeps_what_was_repaired() {
             crash(&disk, way);
             let (log, stored) = open_damaged(&disk, SEGMENT_BYTES).unwrap();
             let (_, truth) = sound(false);
-            assert!(stored.damaged.iter().all(|id| HOLES.contains(&(id.term.0, id.index.0))));
+            assert!(stored.damaged.iter().all(|id| DAMAGED.contains(&(id.term.0, id.index.0))));
             assert!(
-                HOLES[..synced]
+                DAMAGED[..synced]
                     .iter()
                     .all(|(term, index)| { !stored.damaged.contains(&EntryId::new(*term, *index)) })
             );
@@ -473,14 +473,14 @@ fn a_crash_at_every_change_and_sync_of_a_repair_keeps_what_was_repaired() {
 }
 
 /// The term and index of each entry that is damaged and then repaired in the function [`repairing`].
-const HOLES: [(u64, u64); 4] = [(1, 3), (2, 9), (3, 11), (3, 14)];
+const DAMAGED: [(u64, u64); 4] = [(1, 3), (2, 9), (3, 11), (3, 14)];
 
 /// Repairs a damaged log and closes it. The disk fails after `stop_after` operations, if given. Returns the disk and the number
 /// of repaired entries that were synced.
 fn repairing(stop_after: Option<u64>) -> (SimDisk, usize) {
     let (disk, truth) = sound(true);
     let places: Vec<_> =
-        HOLES.iter().map(|(term, index)| place(&disk, &format!("command {term}:{index},"))).collect();
+        DAMAGED.iter().map(|(term, index)| place(&disk, &format!("command {term}:{index},"))).collect();
     flip(&disk, &places);
     let disk = disk.fork(Rng::new(5));
     if let Some(stop_after) = stop_after {
@@ -489,7 +489,7 @@ fn repairing(stop_after: Option<u64>) -> (SimDisk, usize) {
     let mut synced = 0;
     let mut run = || -> Result<(), LogError> {
         let (mut log, _) = open_damaged(&disk, SEGMENT_BYTES)?;
-        let of = |place: usize| truth.entries[usize::try_from(HOLES[place].1 - 1).unwrap()].clone();
+        let of = |place: usize| truth.entries[usize::try_from(DAMAGED[place].1 - 1).unwrap()].clone();
         let more = commands(4, 17..=18);
         for (number, repaired, entries) in
             [(1, vec![of(0)], &[][..]), (2, vec![of(1), of(2)], &more[..1]), (3, vec![of(3)], &more[1..])]

@@ -6,7 +6,7 @@ use quorate_sim::disk::SimDisk;
 use quorate_sim::rng::Rng;
 use quorate_wal::{LogError, SnapshotFile, SnapshotOptions, bootstrap_from_backup, owner_of};
 
-use crate::bootstrap::{NEW, founding_after, start};
+use crate::bootstrap::{NEW, plan_after, start};
 use crate::support::fixtures::{CHUNK_BYTES, snapshot_options, state, take};
 
 const LAST: EntryId = EntryId::new(3, 30);
@@ -53,7 +53,7 @@ fn each_flipped_byte_is_found_and_named_with_the_offset_of_its_part() {
 }
 
 #[test]
-fn a_file_that_is_cut_short_or_too_long_or_no_backup_is_refused() {
+fn truncated_oversized_or_foreign_backup_is_refused() {
     let whole = backup();
     for len in 0..whole.len() {
         let (offset, what) = damage(&whole[..len]);
@@ -70,12 +70,12 @@ fn a_file_that_is_cut_short_or_too_long_or_no_backup_is_refused() {
 
 #[test]
 fn a_new_log_begins_with_the_state_of_the_backup() {
-    let founding = founding_after(LAST);
+    let plan = plan_after(LAST);
     let disk = SimDisk::new(Rng::new(3));
-    bootstrap_from_backup(open(&backup()).unwrap(), &disk, &founding).unwrap();
+    bootstrap_from_backup(open(&backup()).unwrap(), &disk, &plan).unwrap();
     disk.crash_losing_all();
     let stored = start(&disk).unwrap();
-    assert_eq!((stored.last, stored.hard_state), (founding.entry.id, founding.hard_state));
+    assert_eq!((stored.last, stored.hard_state), (plan.entry.id, plan.hard_state));
     let options = SnapshotOptions { cluster: NEW, ..snapshot_options(1) };
     let (mut content, file) = (Vec::new(), SnapshotFile::newest(&disk, &options).unwrap().unwrap());
     std::io::Read::read_to_end(&mut file.into_reader(), &mut content).unwrap();
@@ -84,7 +84,7 @@ fn a_new_log_begins_with_the_state_of_the_backup() {
     let mut damaged = backup();
     *damaged.last_mut().unwrap() ^= 1;
     let disk = SimDisk::new(Rng::new(4));
-    let refused = bootstrap_from_backup(open(&damaged).unwrap(), &disk, &founding);
+    let refused = bootstrap_from_backup(open(&damaged).unwrap(), &disk, &plan);
     assert!(matches!(refused, Err(LogError::Corrupt { .. })), "{refused:?}");
     assert_eq!(owner_of(&disk).unwrap(), None, "no node starts there");
 }

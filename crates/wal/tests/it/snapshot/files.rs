@@ -83,7 +83,7 @@ fn a_flipped_bit_in_a_snapshot_is_found() {
         assert!(!matches!(read, Ok(Ok(_))), "byte {at}");
     }
     disk.overwrite(name, &bytes[..bytes.len() - 1]);
-    check_damage(reopened(&disk), "contradicts its header or its name");
+    check_damage(reopened(&disk), "contradicts its header or file name");
 }
 
 /// A node receives a snapshot in chunks. It ignores a chunk that is out of order, repeated, damaged or part of another snapshot. After a restart, the
@@ -130,7 +130,7 @@ fn a_snapshot_arrives_in_chunks_that_are_checked_and_resumed_and_never_mixed() {
 /// Regression test: the length limit for a snapshot header was checked when a snapshot file was opened, but not when the header arrived from a peer.
 /// So a node could install a snapshot with too long a header, and then fail to open it.
 #[test]
-fn a_header_that_no_start_could_read_is_refused_when_it_arrives() {
+fn unreadable_header_is_refused_on_arrival() {
     let disk = sim();
     drop(open(&disk, SEGMENT_BYTES).unwrap());
     let mut header = chunks_of(EntryId::new(2, 40), 5000)[0].to_vec();
@@ -144,7 +144,7 @@ fn a_header_that_no_start_could_read_is_refused_when_it_arrives() {
 }
 
 #[test]
-fn a_compacted_log_holds_what_it_must_and_says_that_the_rest_is_gone() {
+fn compaction_keeps_needed_entries_and_reports_the_rest() {
     let (disk, mut log) = sound();
     let old = log.plan(Index(2), Index(3), usize::MAX).unwrap();
     let base = log.compact(LAST.index, &[]).unwrap();
@@ -174,7 +174,7 @@ fn a_compacted_log_holds_what_it_must_and_says_that_the_rest_is_gone() {
 /// The log can be reopened after a truncation and a compaction. Because of the truncation, a later segment repeats indices of an earlier segment.
 /// Compaction must choose the new base so that all entries in the remaining segments have higher indices. Known bug T36.
 #[test]
-fn a_log_never_begins_with_a_segment_that_goes_back_behind_it() {
+fn compaction_keeps_segments_needed_after_a_truncation() {
     let disk = sim();
     let (mut log, _) = open(&disk, SEGMENT_BYTES).unwrap();
     persist(&mut log, 1, Some(vote(9, 1)), &(2..=6).map(|index| command(1, index, 700)).collect::<Vec<_>>())
@@ -193,7 +193,7 @@ fn a_log_never_begins_with_a_segment_that_goes_back_behind_it() {
 }
 
 #[test]
-fn an_install_begins_the_log_anew_and_the_log_goes_on_behind_it() {
+fn install_resets_the_log_to_follow_the_snapshot() {
     let (disk, mut log) = sound();
     let last = EntryId::new(3, 30);
     let meta = receive(&disk, last, 3000).unwrap();
@@ -224,7 +224,7 @@ fn an_install_begins_the_log_anew_and_the_log_goes_on_behind_it() {
 }
 
 #[test]
-fn a_gap_between_snapshot_and_log_is_damage_with_a_name() {
+fn gap_between_snapshot_and_log_is_reported() {
     let without = |change: &dyn Fn(&SimDisk)| {
         let (disk, mut log) = sound();
         log.compact(LAST.index, &[]).unwrap();
@@ -241,9 +241,9 @@ fn a_gap_between_snapshot_and_log_is_damage_with_a_name() {
     };
     check_damage(without(&older), "the snapshot ends with 1:3, but the log begins after");
     let ahead = |disk: &SimDisk| assert!(take(disk, EntryId::new(1, 15), 10).is_ok());
-    check_damage(without(&ahead), "does not hold 1:15");
+    check_damage(without(&ahead), "does not contain 1:15");
     let other = |disk: &SimDisk| assert!(take(disk, EntryId::new(2, 12), 10).is_ok());
-    check_damage(without(&other), "does not hold 2:12");
+    check_damage(without(&other), "does not contain 2:12");
 }
 
 /// If writing a snapshot fails, the older snapshot stays intact. Writing the next snapshot removes the leftover temporary files.

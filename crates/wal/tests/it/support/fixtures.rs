@@ -88,8 +88,8 @@ pub(crate) fn persist<D: Disk>(
 /// Prepares the pre-zeroed file for the next segment if the log asks for one. Errors are ignored, because the log also works without the file.
 pub(crate) fn prepare_next_segment(log: &mut Log<SimDisk>) {
     if let Some(len) = log.preallocation_due() {
-        let spare = PreallocatedSegment::prepare(log.disk(), len).ok();
-        log.set_preallocated(spare);
+        let preallocated = PreallocatedSegment::prepare(log.disk(), len).ok();
+        log.set_preallocated(preallocated);
     }
 }
 

@@ -66,7 +66,7 @@ fn a_server_takes_its_settings_from_file_and_flags_and_stops_at_a_signal() {
         let found: serde_json::Value = serde_json::from_str(line).expect("a line is JSON");
         assert_eq!(found["state"], "good", "{line}");
     }
-    inspect.check(0, &["out:CLOSED:0 clean shutdown", "out:NODE:0 node n1", "out:PEERS:0 0 peers met"]);
+    inspect.check(0, &["out:CLOSED:0 clean shutdown", "out:NODE:0 node n1", "out:PEERS:0 0 known peers"]);
     damage_is_named(&data);
 }
 
@@ -93,7 +93,10 @@ fn damage_is_named(data: &str) {
     let run = quorate(&["log", "inspect", data]);
     run.check(
         1,
-        &[&format!("out:DAMAGED (repairable) entry {id} is lost here"), "err:repair them from its peers"],
+        &[
+            &format!("out:DAMAGED (repairable) entry {id} is lost on this node"),
+            "err:repair them from its peers",
+        ],
     );
     assert_eq!(json(1)["totals"]["lost_entries"], 1);
 

@@ -45,7 +45,7 @@ fn a_survivor_becomes_a_new_cluster_that_refuses_old_nodes() {
     quorate(&["recover", &n1]).check(0, &["out:given up", "err:already recovered"]);
     // After the recovery, a node refuses to start with the old data directory.
     let zombie = ["server", "--join", "127.0.0.1:1", "--data-dir", &n1, "--listen-api", "127.0.0.1:0"];
-    quorate(&zombie).check(1, &["err:was given up", "err:--join"]);
+    quorate(&zombie).check(1, &["err:was replaced by cluster", "err:--join"]);
 
     let settings = format!("{new}/recovered.toml");
     assert_eq!(

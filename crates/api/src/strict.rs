@@ -5,6 +5,10 @@ use std::borrow::Cow;
 use std::collections::BTreeSet;
 use std::fmt;
 
+/// serde_json gives object keys with this prefix a special meaning when its feature `raw_value` or `arbitrary_precision` is on: it would read
+/// `{"$serde_json::private::RawValue":"5"}` as `5`. Quorate refuses such keys everywhere.
+pub const RESERVED_KEY_PREFIX: &str = "$serde_json::private::";
+
 /// A duplicate key in a JSON text, or a number that a parser would round.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct JsonFault {
@@ -64,6 +68,10 @@ pub fn check_json(text: &str) -> Result<(), JsonFault> {
                     let key = unquoted(&text[at..end]);
                     level.has_key = true;
                     level.key.clone_from(&key);
+                    if key.starts_with(RESERVED_KEY_PREFIX) {
+                        let what = "this key is reserved".to_owned();
+                        return Err(JsonFault { path: path(&open), what });
+                    }
                     if !level.keys.insert(key) {
                         let what = "duplicate key; send each key only once".to_owned();
                         return Err(JsonFault { path: path(&open), what });
@@ -164,6 +172,7 @@ mod tests {
             (r#"[0, -9223372036854775809]"#, "[1]: the number"),
             ("123456789012345678901234567890", "the document: the number"),
             (r#"{"n":1e300,"m":0.1,"k":123456789012345678901234567890.5,"s":"99999999999999999999"}"#, ""),
+            (r#"{"a":{"\u0024serde_json::private::RawValue":"5"}}"#, "a.$serde_json::private::RawValue: this key is reserved"),
             ("no JSON {\"", ""),
         ];
         for (text, words) in table {

@@ -28,9 +28,9 @@ pub(crate) fn split(text: &str) -> Result<(String, Option<String>), CliError> {
     let invalid = |reason: String| {
         CliError::usage(format!("`{text}`: {reason}")).hint("use MACHINE/ID, e.g. lifecycle/42")
     };
-    quorate_machine::check_name(machine).map_err(invalid)?;
+    quorate_machine::check_name(machine).map_err(|why| invalid(why.to_string()))?;
     if let Some(id) = id {
-        quorate_machine::check_id(id).map_err(invalid)?;
+        quorate_machine::check_id(id).map_err(|why| invalid(why.to_string()))?;
     }
     Ok((machine.to_owned(), id.map(str::to_owned)))
 }

@@ -1,33 +1,32 @@
-//! A checked definition of a machine: its states, its events, and the transitions.
+//! A validated, immutable machine definition.
 //!
-//! States and events are stored as numbers: their positions in the byte order of the names. The numbers are the same on every node, because a version of a
-//! machine never changes.
+//! States and events are identified by their index in name order. A version never changes, so the indexes are the same on every node.
 
-use std::collections::BTreeMap;
-use std::sync::Arc;
+use std::collections::{BTreeMap};
+use std::sync::{Arc};
 
-use crate::canonical::{canonical, hash_of};
-use crate::data::Data;
-use crate::diagnostic::Report;
-use crate::draft::{Draft, DraftHandler, DraftTransition, Handlers, Limit, Migration, TimeoutDuration};
-use crate::expression::Expression;
-use crate::fields::Field;
-use crate::format::Format;
-use crate::hash::Hash;
-use crate::json;
-use crate::validate;
+use crate::check::draft::{Draft, DraftHandler, DraftState, DraftTransition, Handlers, Limit};
+use crate::check::{document};
+use crate::diagnostic::{Report};
+use crate::expr::data::{Data};
+use crate::expr::eval::{Expression};
+use crate::field::{Field};
+use crate::hash::{Hash};
+use crate::syntax::canonical::{canonical};
+use crate::syntax::format::{Format};
+use crate::syntax::{json};
 
 /// The name of the built-in machine.
 pub const BUILT_IN: &str = "lifecycle";
 
-/// Identifies a state by its position in the definition's list of states, which is sorted by name.
+/// The index of a state in its definition, where states are sorted by name.
 #[derive(Copy, Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
-pub struct StateId(pub(crate) u16);
+pub struct StateId(pub u16);
 
-/// The effect of an event in a state.
+/// What a state does with an event.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub(crate) enum Handler {
-    /// The event causes a transition: the first in this list whose conditions hold. Invariant: the list is never empty.
+pub enum Handler {
+    /// Takes the first permitted transition in this list, which is never empty.
     Transitions(Vec<Transition>),
     /// The state ignores the event: nothing changes.
     Ignore,
@@ -35,26 +34,54 @@ pub(crate) enum Handler {
 
 /// A transition: its target state, its conditions and its assignments.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub(crate) struct Transition {
-    pub(crate) target: StateId,
-    pub(crate) guard: Option<Arc<Expression>>,
-    /// The context updates of the transition. Each pair is (position of the context field, expression for its new value).
-    pub(crate) assign: Vec<(usize, Arc<Expression>)>,
+pub struct Transition {
+    /// The state after the transition.
+    pub target: StateId,
+    /// A boolean expression that must be true.
+    pub guard: Option<Arc<Expression>>,
+    /// Pairs of a context field index and the expression for its new value.
+    pub assign: Vec<(usize, Arc<Expression>)>,
     /// The caller needs one of these roles. If the list is empty, no role is needed.
-    pub(crate) roles: Vec<String>,
+    pub roles: Vec<String>,
     /// Whether a transition from a state to itself restarts the timeout of that state.
-    pub(crate) reenter: bool,
+    pub reenter: bool,
+}
+
+/// The duration of a state's `timeout` or `retain`.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub enum TimeoutDuration {
+    /// A constant, in milliseconds.
+    Fixed(u64),
+    /// An integer expression that yields milliseconds.
+    Computed(Arc<Expression>),
+}
+
+/// The `migrate` section: how instances of an older version move to this one.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct Migration {
+    /// The version to which these rules apply.
+    pub from: u64,
+    /// Maps old state names to new ones. Other states keep their names.
+    pub states: BTreeMap<String, String>,
+    /// The fields of the older version that `migrate.context` declares.
+    pub(crate) context: Vec<Field>,
+    /// The fields that `assign` can read: those in `migrate.context`, plus the context of the new version.
+    pub readable: Vec<Field>,
+    /// Pairs of a context field index and the expression for its new value.
+    pub assign: Vec<(usize, Arc<Expression>)>,
 }
 
 /// The text is not a definition in canonical form.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
 #[error("{detail}")]
 pub struct InvalidDefinition {
-    /// Describes the first error that was found in the JSON text of the definition.
+    /// The first error in the text.
     pub detail: String,
 }
 
-/// A checked definition. It never changes.
+/// One version of a state machine: its states, events, transitions and fields.
+///
+/// Methods that take a [`StateId`] or an event index panic if it does not belong to this definition.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Definition {
     name: Arc<str>,
@@ -95,26 +122,27 @@ impl Definition {
     /// If the text is not exactly the canonical form of a definition.
     pub fn from_canonical_json(text: &str) -> Result<Definition, InvalidDefinition> {
         let mut report = Report::new(Format::Json);
-        let draft = json::read(text, &mut report).and_then(|root| validate::draft(&root, &mut report));
-        let definition = match (report.first_fault(), draft) {
+        report.suggests = false;
+        let draft = json::read(text, &mut report).and_then(|root| document::draft(&root, &mut report));
+        let definition = match (report.first_error(), draft) {
             (None, Some(draft)) => Definition::build(&draft),
             (error, _) => {
-                let detail = error.unwrap_or_else(|| "not a definition".to_owned());
+                let detail = error.unwrap_or_else(|| "invalid definition".to_owned());
                 return Err(InvalidDefinition { detail });
             }
         };
         if definition.canonical_json() != text {
-            return Err(InvalidDefinition { detail: "the text is not in canonical form".to_owned() });
+            return Err(InvalidDefinition { detail: "definition is not in canonical form".to_owned() });
         }
         Ok(definition)
     }
 
     /// The built-in machine `lifecycle`, version 1: Init -start-> Running -stop-> Stopped -reset-> Init.
     pub fn lifecycle() -> Definition {
-        let go = |event: &str, target: &str| {
+        let on_event = |event: &str, target: &str| {
             (event.to_owned(), DraftHandler::Transitions(vec![DraftTransition::to(target)]))
         };
-        let state = |name: &str, on| crate::draft::DraftState { on, ..crate::draft::DraftState::named(name) };
+        let state = |name: &str, on| DraftState { on, ..DraftState::named(name) };
         Definition::build(&Draft {
             machine: BUILT_IN.to_owned(),
             version: 1,
@@ -128,9 +156,9 @@ impl Definition {
             payloads: BTreeMap::new(),
             on: Vec::new(),
             states: vec![
-                state("Init", vec![go("start", "Running")]),
-                state("Running", vec![go("stop", "Stopped")]),
-                state("Stopped", vec![go("reset", "Init")]),
+                state("Init", vec![on_event("start", "Running")]),
+                state("Running", vec![on_event("stop", "Stopped")]),
+                state("Stopped", vec![on_event("reset", "Init")]),
             ],
             migration: None,
         })
@@ -147,7 +175,7 @@ impl Definition {
         drafts.sort_by(|a, b| a.name.cmp(&b.name));
         let state_index = |name: &str| {
             let index = drafts.binary_search_by(|state| state.name.as_str().cmp(name));
-            StateId(index_u16(index.expect("a draft without errors names only its own states")))
+            StateId(index_u16(index.expect("validation resolves every target")))
         };
         let event_index = |name: &String| {
             index_u16(events.binary_search(name).expect("every event of the draft was collected above"))
@@ -184,7 +212,7 @@ impl Definition {
         Definition {
             name: draft.machine.as_str().into(),
             version: draft.version,
-            hash: hash_of(&canonical_json),
+            hash: Hash::of(&[canonical_json.as_bytes()]),
             canonical_json: canonical_json.into(),
             description: draft.description.clone(),
             initial: state_index(&draft.initial),
@@ -197,30 +225,29 @@ impl Definition {
         }
     }
 
-    /// The declared context fields, which hold the data of each instance.
-    pub(crate) fn context(&self) -> &[Field] {
+    /// Returns the context fields, sorted by name.
+    pub fn context(&self) -> &[Field] {
         &self.context
     }
 
-    /// The declared payload of an event.
-    pub(crate) fn payload(&self, event: u16) -> Option<&[Field]> {
+    /// Returns the payload fields of an event, or `None` if it declares no payload.
+    pub fn payload(&self, event: u16) -> Option<&[Field]> {
         self.payloads.get(&event).map(Vec::as_slice)
     }
 
-    /// Returns the maximum number of instances in `state`, if it has a limit.
-    /// If the limit applies separately to each value of a context field (`limit.per`), also returns the value of that field in `context`.
-    pub(crate) fn limit(&self, state: StateId, context: &[Data]) -> Option<(u64, Option<Data>)> {
+    /// Returns the `limit.max` of `state`, if it has one, and the value of its `limit.per` field in `context`.
+    pub fn limit(&self, state: StateId, context: &[Data]) -> Option<(u64, Option<Data>)> {
         let limit = self.get(state).limit.as_ref()?;
         Some((limit.max, limit.per.map(|field| context[field].clone())))
     }
 
     /// The rules for migrating instances of an older version to this version.
-    pub(crate) fn migration(&self) -> Option<&Migration> {
+    pub fn migration(&self) -> Option<&Migration> {
         self.migration.as_ref()
     }
 
     /// The timeout of a state, and the transitions that are tried when it expires.
-    pub(crate) fn timeout(&self, state: StateId) -> Option<(&TimeoutDuration, &[Transition])> {
+    pub fn timeout(&self, state: StateId) -> Option<(&TimeoutDuration, &[Transition])> {
         let state = self.get(state);
         Some((state.timeout.as_ref()?, &state.on_timeout))
     }
@@ -230,11 +257,12 @@ impl Definition {
         &self.name
     }
 
-    pub(crate) fn shared_name(&self) -> Arc<str> {
+    /// Returns the name of the machine without copying it.
+    pub fn shared_name(&self) -> Arc<str> {
         Arc::clone(&self.name)
     }
 
-    /// The version of the definition, from 1.
+    /// Returns the version, which is at least 1.
     pub fn version(&self) -> u64 {
         self.version
     }
@@ -283,11 +311,13 @@ impl Definition {
         &self.get(state).name
     }
 
-    pub(crate) fn shared_state(&self, state: StateId) -> Arc<str> {
+    /// Returns the name of a state without copying it.
+    pub fn shared_state(&self, state: StateId) -> Arc<str> {
         Arc::clone(&self.get(state).name)
     }
 
-    pub(crate) fn shared_event(&self, event: u16) -> Arc<str> {
+    /// Returns the name of an event without copying it.
+    pub fn shared_event(&self, event: u16) -> Arc<str> {
         Arc::clone(&self.events[usize::from(event)])
     }
 
@@ -305,7 +335,7 @@ impl Definition {
     }
 
     /// Returns the events that `state` handles, including machine-wide events, each with its effect. They are sorted by name.
-    pub(crate) fn handlers(&self, state: StateId) -> impl Iterator<Item = (u16, &Handler)> {
+    pub fn handlers(&self, state: StateId) -> impl Iterator<Item = (u16, &Handler)> {
         (0..index_u16(self.events.len())).filter_map(move |event| Some((event, self.handler(state, event)?)))
     }
 
@@ -319,33 +349,30 @@ impl Definition {
         &self.global
     }
 
-    /// The events with a transition from this state, in byte order.
-    ///
-    /// # Panics
-    /// If the state does not belong to this definition.
+    /// Returns the events that have a transition from `state`, sorted by name. Guards and roles are not considered.
     pub fn allowed(&self, state: StateId) -> impl Iterator<Item = &str> {
         let goes =
             |(event, handler)| matches!(handler, &Handler::Transitions(_)).then(|| self.event_name(event));
         self.handlers(state).filter_map(goes)
     }
 
-    /// The number of the event with this name: its position in the sorted list of events.
-    pub(crate) fn event(&self, name: &str) -> Option<u16> {
+    /// Returns the index of the event called `name`.
+    pub fn event(&self, name: &str) -> Option<u16> {
         self.events.binary_search_by(|event| (**event).cmp(name)).ok().map(index_u16)
     }
 
     /// The name of an event.
-    pub(crate) fn event_name(&self, event: u16) -> &str {
+    pub fn event_name(&self, event: u16) -> &str {
         &self.events[usize::from(event)]
     }
 
     /// The number of events.
-    pub(crate) fn event_count(&self) -> usize {
+    pub fn event_count(&self) -> usize {
         self.events.len()
     }
 
     /// The effect of an event in a state. `None` if the state does not handle the event.
-    pub(crate) fn handler(&self, state: StateId, event: u16) -> Option<&Handler> {
+    pub fn handler(&self, state: StateId, event: u16) -> Option<&Handler> {
         let State { handlers, is_final, .. } = self.get(state);
         let find =
             |handlers: &'_ [(u16, Handler)]| handlers.binary_search_by_key(&event, |(event, _)| *event).ok();

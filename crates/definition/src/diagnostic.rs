@@ -1,91 +1,86 @@
-//! Errors and warnings of a definition, with their positions in the source.
+//! Errors and warnings about a definition, with their positions in the source.
 
-use std::fmt::Write as _;
+use annotate_snippets::{AnnotationKind, Level, Renderer, Snippet};
+use quorate_api::definition::{DefinitionError};
 
-use quorate_api::definition::DefinitionError;
+use crate::suggest::{did_you_mean};
+use crate::syntax::format::{Format};
 
-use crate::format::Format;
-use crate::suggest::did_you_mean;
-
-/// A range of bytes of the source.
+/// A byte range in the source.
 #[derive(Copy, Clone, PartialEq, Eq, PartialOrd, Ord, Debug, Default)]
 pub struct Span {
-    /// The byte offset in the source text at which the span starts.
+    /// The offset of the first byte.
     pub start: usize,
-    /// The byte offset in the source text at which the span ends (exclusive).
+    /// The offset after the last byte.
     pub end: usize,
 }
 
 /// The severity of a diagnostic.
 #[derive(Copy, Clone, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub enum Severity {
-    /// The definition is refused.
+    /// The definition is invalid.
     Error,
-    /// The definition is accepted, but probably has a mistake.
+    /// The definition is valid, but probably not what its author meant.
     Warning,
 }
 
 /// An error or a warning about the source of a definition.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Diagnostic {
-    /// Whether this diagnostic is an error, which makes the definition invalid, or only a warning.
+    /// Whether this is an error or a warning.
     pub severity: Severity,
-    /// The description of the error or the warning.
+    /// What is wrong, in one line.
     pub message: String,
-    /// Advice on how to correct the definition.
+    /// How to fix it.
     pub hint: Option<String>,
     /// The path of the key, as in `states.Running.on.stop`; empty for the whole document.
     pub path: String,
     /// The position in the source.
     pub span: Span,
-    /// The first line of the span, from 1.
+    /// The line on which the span starts, counting from 1.
     pub line: usize,
-    /// The first column of the span, from 1, in characters.
+    /// The column at which the span starts, in characters, counting from 1.
     pub column: usize,
 }
 
 impl Diagnostic {
-    /// The diagnostic as text: the message, the position, the source line with a caret under it, and the hint. It ends with a line break. `file` is
-    /// the name of the source, and `source` its text.
+    /// Renders the diagnostic in the style of rustc, without colors and with a final line break. `file` names the source, and `source` is the text
+    /// that was parsed.
     ///
     /// ```text
-    /// error: unknown target "Runing"
+    /// error: unknown target state "Runing"
     ///  --> job.toml:8:12
     ///   |
     /// 8 | on.start = "Runing"
     ///   |            ^^^^^^^^ states.Init.on.start
+    ///   |
     ///   = help: did you mean "Running"?
     /// ```
     pub fn render(&self, file: &str, source: &str) -> String {
-        let word = match self.severity {
-            Severity::Error => "error",
-            Severity::Warning => "warning",
+        let level = match self.severity {
+            Severity::Error => Level::ERROR,
+            Severity::Warning => Level::WARNING,
         };
-        let number = self.line.to_string();
-        let margin = " ".repeat(number.len());
-        let (line, shift) = window(source.lines().nth(self.line - 1).unwrap_or(""), self.column - 1);
-        let before = self.column - 1 - shift;
-        let indent: String =
-            line.chars().take(before).map(|c| if c == '\t' { '\t' } else { ' ' }).collect::<String>();
-        let marked = source.get(self.span.start..self.span.end).unwrap_or("");
-        let room = line.chars().count().saturating_sub(before).max(1);
-        let carets = marked.lines().next().map_or(1, |text| text.chars().count()).clamp(1, room);
-
-        let mut out = String::new();
-        let _ = writeln!(out, "{word}: {}", self.message);
-        let _ = writeln!(out, "{margin}--> {file}:{}:{}", self.line, self.column);
-        let _ = writeln!(out, "{margin} |");
-        let _ = writeln!(out, "{}", format!("{number} | {line}").trim_end());
-        let label = format!("{margin} | {indent}{} {}", "^".repeat(carets), self.path);
-        let _ = writeln!(out, "{}", label.trim_end());
-        if let Some(hint) = &self.hint {
-            let _ = writeln!(out, "{margin} = help: {hint}");
-        }
-        out
+        let line = source.lines().nth(self.line.saturating_sub(1)).unwrap_or("");
+        let marked = source.get(self.span.start..self.span.end).and_then(|text| text.lines().next());
+        let column = self.column.saturating_sub(1);
+        let skipped = if column > MAX_LINE_CHARS * 3 / 4 { column - MAX_LINE_CHARS / 2 } else { 0 };
+        let (excerpt, range) = excerpt(line, skipped, column, marked.unwrap_or(""));
+        let label = Some(self.path.as_str()).filter(|path| !path.is_empty());
+        let annotation = AnnotationKind::Primary.span(range).label(label);
+        let group = level
+            .primary_title(&self.message)
+            .element(Snippet::source(excerpt).path(file).line_start(self.line).annotation(annotation))
+            .elements(self.hint.as_ref().map(|hint| Level::HELP.message(hint)));
+        // The excerpt is already short, so the renderer need not trim it again.
+        let rendered = Renderer::plain().term_width(8 * MAX_LINE_CHARS).render(&[group]) + "\n";
+        // The renderer counts columns from the start of the excerpt.
+        let location = |column: usize| format!(":{}:{column}\n", self.line);
+        rendered.replacen(&location(self.column - skipped), &location(self.column), 1)
     }
 
-    /// The diagnostic in the form of the HTTP interface, with the rendered text.
-    pub fn error(&self, file: &str, source: &str) -> DefinitionError {
+    /// Converts the diagnostic to its HTTP representation, which includes the output of [`render`](Self::render).
+    pub fn to_api(&self, file: &str, source: &str) -> DefinitionError {
         DefinitionError {
             line: self.line as u64,
             column: self.column as u64,
@@ -97,12 +92,16 @@ impl Diagnostic {
     }
 }
 
-/// Cuts a long source line to an excerpt around `column`. Returns the excerpt and the number of characters cut from the start.
-/// Control characters are replaced, so that a source cannot send escape sequences to the terminal.
-fn window(line: &str, column: usize) -> (String, usize) {
-    let shift = if column > MAX_LINE_CHARS * 3 / 4 { column - MAX_LINE_CHARS / 2 } else { 0 };
-    let excerpt = line.chars().skip(shift).take(MAX_LINE_CHARS);
-    (excerpt.map(|c| if c.is_control() && c != '\t' { '\u{fffd}' } else { c }).collect(), shift)
+/// Returns a part of `line` that starts after `skipped` characters, and the byte range in it of `marked`, which starts at the character `column`.
+///
+/// A minified definition is one line of up to 1 MiB, which is too slow to lay out for each of 100 errors. Control characters are replaced, so that a
+/// source cannot send escape sequences to the terminal.
+fn excerpt(line: &str, skipped: usize, column: usize, marked: &str) -> (String, std::ops::Range<usize>) {
+    let visible = |c: char| if c.is_control() && c != '\t' { char::REPLACEMENT_CHARACTER } else { c };
+    let text: String = line.chars().skip(skipped).take(MAX_LINE_CHARS).map(visible).collect();
+    let offset = |column: usize| text.char_indices().nth(column - skipped).map_or(text.len(), |(at, _)| at);
+    let range = offset(column)..offset(column + marked.chars().count());
+    (text, range)
 }
 
 /// The maximum length of a source line in a diagnostic, in characters.
@@ -112,6 +111,8 @@ const MAX_LINE_CHARS: usize = 160;
 #[derive(Debug)]
 pub(crate) struct Report {
     pub(crate) format: Format,
+    /// Whether to search for similar names. Off in `apply`, where nobody reads the hints.
+    pub(crate) suggests: bool,
     errors: DiagnosticList,
     warnings: DiagnosticList,
 }
@@ -136,7 +137,7 @@ const MAX_DIAGNOSTICS: usize = 100;
 
 impl Report {
     pub(crate) fn new(format: Format) -> Report {
-        Report { format, errors: DiagnosticList::default(), warnings: DiagnosticList::default() }
+        Report { format, suggests: true, errors: DiagnosticList::default(), warnings: DiagnosticList::default() }
     }
 
     pub(crate) fn error(&mut self, span: Span, path: &str, message: impl Into<String>, hint: Option<String>) {
@@ -157,22 +158,20 @@ impl Report {
         !self.errors.kept.is_empty()
     }
 
-    /// Builds a "did you mean" hint for the misspelt `word`. Returns `None` once `MAX_DIAGNOSTICS` errors were reported, because comparing thousands
-    /// of wrong names with all valid names would take minutes.
+    /// Returns a "did you mean" hint for `word`. Gives up after `MAX_DIAGNOSTICS` errors, because comparing thousands of misspelled names with all valid names would take minutes.
     pub(crate) fn suggestion<'a>(
         &self,
         word: &str,
         names: impl IntoIterator<Item = &'a str>,
     ) -> Option<String> {
-        if self.errors.kept.len() >= MAX_DIAGNOSTICS {
+        if !self.suggests || self.errors.kept.len() >= MAX_DIAGNOSTICS {
             return None;
         }
         did_you_mean(word, names).map(|name| format!("did you mean {name:?}?"))
     }
 
-    /// Returns the first error found in the definition, as `path: message`. The path names the faulty key, as in `states.Running.on.stop`. An error
-    /// without a key has only the message.
-    pub(crate) fn first_fault(&self) -> Option<String> {
+    /// Returns the first error as `path: message`.
+    pub(crate) fn first_error(&self) -> Option<String> {
         let PendingDiagnostic { path, message, .. } = self.errors.kept.first()?;
         Some(if path.is_empty() { message.clone() } else { format!("{path}: {message}") })
     }
@@ -196,12 +195,12 @@ impl DiagnosticList {
         self.kept.sort_by_key(|diagnostic| diagnostic.span.start);
         let mut lines = Lines::new(source);
         let index = |PendingDiagnostic { span, path, message, hint }| {
-            let (line, column) = lines.index(span.start);
+            let (line, column) = lines.locate(span.start);
             Diagnostic { severity, message, hint, path, span, line, column }
         };
         let mut diagnostics: Vec<Diagnostic> = self.kept.into_iter().map(index).collect();
         if let (true, Some(last)) = (self.omitted > 0, diagnostics.last()) {
-            let message = format!("and {} more, not shown", self.omitted);
+            let message = format!("{} more not shown", self.omitted);
             diagnostics.push(Diagnostic { message, hint: None, path: String::new(), ..last.clone() });
         }
         diagnostics
@@ -222,7 +221,7 @@ impl<'a> Lines<'a> {
 
     /// Converts a byte offset to a line and a column, both from 1. The scan only moves forward, so `at` must not be on an earlier line than in the
     /// previous call.
-    fn index(&mut self, at: usize) -> (usize, usize) {
+    fn locate(&mut self, at: usize) -> (usize, usize) {
         let mut at = at.min(self.source.len());
         while !self.source.is_char_boundary(at) {
             at -= 1;

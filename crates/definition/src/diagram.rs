@@ -1,10 +1,9 @@
 //! Draws a machine: as text for a terminal, as SVG, and as a Mermaid diagram. A drawing can also show the number of instances in each state.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap};
 use std::fmt::Write as _;
 
-use crate::definition::{Definition, Handler, StateId, Transition};
-use crate::draft::TimeoutDuration;
+use crate::definition::{Definition, Handler, StateId, TimeoutDuration, Transition};
 
 /// The number of instances in each state, by its name.
 pub type Counts = BTreeMap<String, u64>;
@@ -105,7 +104,7 @@ pub fn svg(definition: &Definition, counts: &Counts) -> String {
     let box_width = (longest * CHAR_WIDTH + 30).max(MIN_WIDTH);
     let mut notes = Vec::new();
     let (content, width, height) = if merged.len() > MAX_ARROWS {
-        notes.push("a point: from the state of its row to that of its column".to_owned());
+        notes.push("each dot is a transition from its row to its column".to_owned());
         matrix(&labels, &merged, box_width)
     } else {
         graph(definition, &edges, &labels, &merged, box_width)

@@ -1,1 +1,52 @@
-//! The definition language. `quorate-machine` includes its modules by path until the crates are split.
+//! The language in which Quorate state machines are declared: parser, checker, expressions and diagrams.
+//!
+//! [`parse`](fn@parse) turns TOML or JSON into an immutable [`Definition`], or into [`Diagnostic`]s that point into the source. The language is
+//! described in `docs/machines.md`. This crate does no I/O and does not depend on the replication engine.
+//!
+//! ```
+//! use quorate_definition::{Format, parse};
+//!
+//! let source = r#"
+//!     format = 1
+//!     machine = "door"
+//!     version = 1
+//!     initial = "Closed"
+//!     states.Closed.on.open = "Open"
+//!     states.Open.on.close = "Closed"
+//! "#;
+//! let door = parse(source, Format::Toml).definition.ok_or("invalid definition")?;
+//! assert!(door.allowed(door.initial()).eq(["open"]));
+//! # Ok::<(), &str>(())
+//! ```
+//!
+//! A source passes through `syntax` (text to a tree with spans) and `check` (tree to a validated draft), which compiles guards and assignments with
+//! [`expr`]. At run time, [`object`] reads the JSON of a proposal, [`field`] validates its values, and [`meter`] bounds the work.
+
+#![forbid(unsafe_code)]
+
+mod check;
+mod definition;
+mod diagnostic;
+pub mod diagram;
+pub mod expr;
+pub mod field;
+mod hash;
+pub mod meter;
+mod names;
+pub mod object;
+mod parse;
+mod suggest;
+mod syntax;
+
+pub use check::document::{MAX_DESCRIPTION_BYTES, MAX_EVENTS, MAX_STATES, MAX_TAGS, MAX_TRANSITIONS};
+pub use check::transitions::MAX_TIMEOUT_MS;
+pub use check::wording::quoted;
+pub use definition::{
+    BUILT_IN, Definition, Handler, InvalidDefinition, Migration, StateId, TimeoutDuration, Transition,
+};
+pub use diagnostic::{Diagnostic, Severity, Span};
+pub use hash::Hash;
+pub use names::{MAX_ID_BYTES, MAX_NAME_BYTES, NameError, check_id, check_name};
+pub use parse::{Checked, MAX_SOURCE_BYTES, parse, parse_bytes};
+pub use suggest::did_you_mean;
+pub use syntax::format::Format;

@@ -4,33 +4,21 @@
 //! definition or the state charges a [`Meter`] and stops when its budget is spent. Work is counted, never timed, so that all nodes stop at the same
 //! point. One unit is roughly one operation of an expression. The costs decide outcomes: changing one changes the meaning of the log.
 
-use std::cell::Cell;
+use std::cell::{Cell};
 
 /// The budget of one log entry.
 const ENTRY_BUDGET: usize = 100_000;
 /// The budget of the expressions that are evaluated for one instance.
 const EXPRESSION_BUDGET: usize = 10_000;
 
-/// Looking up an instance or an event.
-pub(crate) const LOOKUP_COST: usize = 8;
-/// Trying a transition, without its expressions.
-pub(crate) const TRANSITION_COST: usize = 2;
-/// Looking up or copying one field.
-pub(crate) const FIELD_COST: usize = 2;
-/// Looking at one version of a machine.
-pub(crate) const VERSION_COST: usize = 2;
-/// Writing an instance, with its history, its index entries and its feed event.
-pub(crate) const WRITE_COST: usize = 40;
-/// Comparing a misspelled name with one candidate.
-pub(crate) const SUGGESTION_COST: usize = 64;
+/// The cost of looking up or copying one field.
+pub const FIELD_COST: usize = 2;
 /// The bytes of JSON that one unit parses or writes.
-pub(crate) const JSON_BYTES_PER_UNIT: usize = 32;
+pub const JSON_BYTES_PER_UNIT: usize = 32;
 /// The bytes that one unit copies, compares or counts.
-pub(crate) const COPY_BYTES_PER_UNIT: usize = 256;
+pub const COPY_BYTES_PER_UNIT: usize = 256;
 /// The list items or counters that one unit scans.
-pub(crate) const ITEMS_PER_UNIT: usize = 16;
-/// The history records that one unit copies.
-pub(crate) const RECORDS_PER_UNIT: usize = 8;
+pub const ITEMS_PER_UNIT: usize = 16;
 
 /// Counts the work of one log entry or one query.
 ///
@@ -51,32 +39,36 @@ impl Default for Meter {
 }
 
 impl Meter {
-    pub(crate) fn new(budget: usize) -> Meter {
+    /// Creates a meter with a budget of `budget` units.
+    pub fn new(budget: usize) -> Meter {
         Meter { budget, spent: Cell::new(0), expression_left: Cell::new(EXPRESSION_BUDGET) }
     }
 
-    pub(crate) fn charge(&self, cost: usize) {
+    /// Adds `cost` units to the work done.
+    pub fn charge(&self, cost: usize) {
         self.spent.set(self.spent.get().saturating_add(cost));
     }
 
     /// Charges for evaluating a part of an expression. Returns false if the budget for expressions is spent.
-    pub(crate) fn charge_expression(&self, cost: usize) -> bool {
+    pub fn charge_expression(&self, cost: usize) -> bool {
         self.charge(cost);
         let left = self.expression_left.get();
         self.expression_left.set(left.saturating_sub(cost));
         cost < left
     }
 
-    /// Renews the budget for expressions. Call it before deciding about an instance.
-    pub(crate) fn start_instance(&self) {
+    /// Resets the expression budget. Call this before evaluating expressions for another instance.
+    pub fn start_instance(&self) {
         self.expression_left.set(EXPRESSION_BUDGET);
     }
 
-    pub(crate) fn spent(&self) -> usize {
+    /// Returns the units charged so far.
+    pub fn spent(&self) -> usize {
         self.spent.get()
     }
 
-    pub(crate) fn is_exhausted(&self) -> bool {
+    /// Returns whether the budget is used up.
+    pub fn is_exhausted(&self) -> bool {
         self.spent.get() >= self.budget
     }
 }

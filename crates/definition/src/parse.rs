@@ -1,12 +1,13 @@
 //! Parses and checks a definition in TOML or JSON. It reports all errors and warnings, not only the first one.
 
-use std::sync::Arc;
+use std::sync::{Arc};
 
-use crate::definition::Definition;
+use crate::check::lint::{lint};
+use crate::check::{document};
+use crate::definition::{Definition};
 use crate::diagnostic::{Diagnostic, Report, Severity, Span};
-use crate::format::Format;
-use crate::lint::lint;
-use crate::{json, toml_tree, validate};
+use crate::syntax::format::{Format};
+use crate::syntax::{json, toml};
 
 /// The maximum size of the source of a definition, in bytes.
 pub const MAX_SOURCE_BYTES: usize = 1024 * 1024;
@@ -14,11 +15,11 @@ pub const MAX_SOURCE_BYTES: usize = 1024 * 1024;
 /// The result of parsing and checking a definition.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Checked {
-    /// The parsed definition. `None` if and only if parsing or validation found errors, which are listed in `errors`.
+    /// The definition, or `None` if and only if `errors` is not empty.
     pub definition: Option<Arc<Definition>>,
-    /// The errors found in the definition, sorted by their position in its text.
+    /// The errors in source order: at most 100, plus one that counts the rest.
     pub errors: Vec<Diagnostic>,
-    /// The warnings, in the order of the source.
+    /// The warnings in source order, limited like `errors`.
     pub warnings: Vec<Diagnostic>,
 }
 
@@ -36,19 +37,19 @@ impl Checked {
     }
 }
 
-/// Parses and checks a definition. A text longer than [`MAX_SOURCE_BYTES`] is not parsed, and is reported as a single error.
+/// Parses and checks a definition of at most [`MAX_SOURCE_BYTES`]. Never panics, whatever the input.
 pub fn parse(text: &str, format: Format) -> Checked {
     let mut report = Report::new(format);
     if text.len() > MAX_SOURCE_BYTES {
-        let message = format!("the definition has {} bytes, the limit is {MAX_SOURCE_BYTES}", text.len());
+        let message = format!("definition is too large: {} bytes (limit {MAX_SOURCE_BYTES})", text.len());
         report.error(Span::default(), "", message, None);
         return finish(None, report, text);
     }
     let root = match format {
-        Format::Toml => toml_tree::read(text, &mut report),
+        Format::Toml => toml::read(text, &mut report),
         Format::Json => json::read(text, &mut report),
     };
-    let draft = root.as_ref().and_then(|root| validate::draft(root, &mut report));
+    let draft = root.as_ref().and_then(|root| document::draft(root, &mut report));
     let definition = match (draft, root) {
         (Some(draft), Some(root)) if !report.has_faults() => {
             lint(&draft, &root, &mut report);
@@ -59,7 +60,7 @@ pub fn parse(text: &str, format: Format) -> Checked {
     finish(definition, report, text)
 }
 
-/// Parses and checks a definition. Invalid UTF-8 is reported as a single error.
+/// Like [`parse`], but reports invalid UTF-8 as an error.
 pub fn parse_bytes(bytes: &[u8], format: Format) -> Checked {
     match std::str::from_utf8(bytes) {
         Ok(text) => parse(text, format),
@@ -68,7 +69,7 @@ pub fn parse_bytes(bytes: &[u8], format: Format) -> Checked {
             let valid = bytes.get(..error.valid_up_to()).and_then(|valid| std::str::from_utf8(valid).ok());
             let valid = valid.unwrap_or("");
             let span = Span { start: valid.len(), end: valid.len() };
-            report.error(span, "", "the text is not UTF-8", None);
+            report.error(span, "", "invalid UTF-8", None);
             finish(None, report, valid)
         }
     }

@@ -1,4 +1,4 @@
-//! Limits for the `Registry`, the replicated state machine that holds all definitions and instances.
+//! Capacity limits of the registry.
 
 /// The limits of the registry. They must be the same on every node, because they affect the outcome of commands.
 #[derive(Clone, PartialEq, Eq, Debug)]

@@ -277,7 +277,7 @@ mod tests {
     /// Sends a request with the token of the operator `p0`, and returns the answer. Revokes `p0` after the server has accepted the headers.
     /// The body arrives two seconds after the revocation.
     async fn ask_while_revoked(method: &str, path: &str, kind: &str, parts: &[&'static str]) -> String {
-        let guarded = Guarded::start(&[Grant::operator(), Grant::operator()], 4).await;
+        let guarded = Guarded::start(&[Grant::operator(), Grant::operator()]).await;
         let (sender, body) = mpsc::channel::<io::Result<&str>>(1);
         let request = Request::builder().method(method).uri(path).header("authorization", "Bearer p0");
         let request = request.header("content-type", kind).body(Body::from_stream(ReceiverStream::new(body)));
@@ -326,7 +326,7 @@ mod tests {
     /// Regression test: a client with a certificate kept its roles in an open stream after an operator had revoked them.
     #[tokio::test]
     async fn an_open_stream_ends_when_its_caller_loses_its_roles() {
-        let guarded = Guarded::start(&[Grant::operator()], 3).await;
+        let guarded = Guarded::start(&[Grant::operator()]).await;
         let app = &guarded.app;
         let change = async |change| app.node.propose(Command::Access(change)).await.unwrap();
         let grants = |role: &str| vec![role.parse::<Grant>().unwrap()];

@@ -209,24 +209,14 @@ impl App {
         index.await.map_err(|error: ReadError| Failure::read(&error))
     }
 
-    /// Adds the list of allowed events to a rejection. The list is computed from the definition, because the cluster's reply does not contain it. If
-    /// this node lacks the definition, it makes a linearizable read. If that read times out, the list is omitted.
-    pub(crate) async fn complete(&self, machine: &str, rejected: Rejected) -> Rejection {
-        let mut rejection = Rejection::from(rejected);
-        let (Some(state), Some(version)) = (rejection.state.clone(), rejection.version) else {
-            return rejection;
-        };
-        let machine = machine.to_owned();
-        let allowed = move |registry: &Registry| registry.allowed(&machine, version, &state).ok();
-        let found = async {
-            match self.node.read_stale(allowed.clone()).await {
-                Ok(Stale { value: Some(allowed), .. }) => Some(allowed),
-                Ok(_) => self.node.read(allowed).await.ok().flatten(),
-                Err(_) => None,
-            }
-        };
-        rejection.allowed = within(Some(ALLOWED_PATIENCE), found).await.flatten();
-        rejection
+    /// Converts a rejection for the client. Reads the registry only if the reply itself lacks a hint or the allowed events.
+    pub(crate) async fn complete(&self, _machine: &str, rejected: Rejected) -> Rejection {
+        if !rejected.needs_lookup() {
+            return rejected.into();
+        }
+        let plain = Rejection::from(rejected.clone());
+        let read = self.node.read_stale(move |registry: &Registry| registry.describe(rejected));
+        within(Some(ALLOWED_PATIENCE), read).await.and_then(Result::ok).map_or(plain, |stale| stale.value)
     }
 
     /// Runs the closure `read` on the replicated state (`Registry`: all machine definitions and instances). Uses the read consistency that the client
@@ -345,7 +335,7 @@ mod tests {
 
     #[tokio::test]
     async fn one_principal_gets_half_of_the_pending_proposals() {
-        let guarded = Guarded::start(&[], 4).await;
+        let guarded = Guarded::start(&[]).await;
         let begin = |name: &str| {
             let (client, age) = (Some(ClientId::Principal(name.into())), Duration::ZERO);
             let headers = WriteHeaders { age, client, bytes: 1 << 20, ..WriteHeaders::default() };

@@ -38,7 +38,7 @@ pub(crate) async fn apply(app: App, call: Call) -> Result<Response, Failure> {
             },
             "correct what `errors` lists; `quorate check FILE` shows the same without a server",
         );
-        failure.problem_mut().errors = errors.iter().map(|error| error.error(&machine, &source)).collect();
+        failure.problem_mut().errors = errors.iter().map(|error| error.to_api(&machine, &source)).collect();
         return Err(failure);
     };
     check_name(&machine, &definition)?;
@@ -52,7 +52,7 @@ pub(crate) async fn apply(app: App, call: Call) -> Result<Response, Failure> {
         app.propose(headers, command, false, timeout).await.map_err(|error| Failure::propose(&error))?;
     let Reply::Defined(defined) = proposed.reply else { return Err(translate::strange_reply()) };
     let created = became_new(&defined)?;
-    let warnings = warnings.iter().map(|warning| warning.error(&machine, &source)).collect();
+    let warnings = warnings.iter().map(|warning| warning.to_api(&machine, &source)).collect();
     let Defined { outcome: _, machine, version, hash, index, term } = defined;
     let applied =
         DefinitionApplied { machine, version, hash: hash.to_string(), created, index, term, warnings };

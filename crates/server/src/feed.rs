@@ -209,7 +209,7 @@ mod tests {
     /// real webhook with that name.
     #[tokio::test]
     async fn the_command_that_starts_the_feed_changes_no_webhook() {
-        let guarded = Guarded::start(&[], 4).await;
+        let guarded = Guarded::start(&[]).await;
         let node = &guarded.app.node;
         let (url, filter) = ("http://webhook.invalid/".to_owned(), EventFilter::default());
         let change = WebhookChange::Set { url, filter, is_paused: true, cluster: 0, place: None };
@@ -237,7 +237,7 @@ mod tests {
         let node =
             node.listener(listener).peers([(quorate::NodeId::new(1), peer)]).config(config.node_config());
         let node = node.start(Registry::with_limits(limits)).await.unwrap();
-        node.wait(|status| status.feature_level >= Some(4)).await.unwrap();
+        node.wait(|status| status.feature_level >= Some(1)).await.unwrap();
         let app = App::new(node, &config);
         let place = app.place(None).await.unwrap_or_else(|_| panic!("it has a feed"));
         let mut reader = Reader::new(&app, EventFilter::default(), place);

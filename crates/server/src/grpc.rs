@@ -619,7 +619,7 @@ mod tests {
         config.timeouts.election = Duration::from_millis(50);
         config.timeouts.heartbeat = Duration::from_millis(10);
         let server = Server::start(config).await.unwrap();
-        server.node().wait(|status| status.feature_level >= Some(4)).await.unwrap();
+        server.node().wait(|status| status.feature_level >= Some(1)).await.unwrap();
         let origin: Uri = format!("http://{}", server.api_address()).parse().unwrap();
         let client = Client::builder(TokioExecutor::new()).http2_only(true).build_http();
         (server, Grpc::with_origin(client, origin))
@@ -785,7 +785,7 @@ mod tests {
     /// Regression test: a stream whose input the server had stopped reading ended with the status OK.
     #[tokio::test]
     async fn a_stream_of_proposals_that_the_server_cuts_ends_with_an_error() {
-        let guarded = Guarded::start(&["proposer", "operator"].map(|grant| grant.parse().unwrap()), 4).await;
+        let guarded = Guarded::start(&["proposer", "operator"].map(|grant| grant.parse().unwrap())).await;
         // An empty message every 100 ms, without end.
         let (sender, lines) = tokio::sync::mpsc::channel(1);
         tokio::spawn(async move {
@@ -838,7 +838,7 @@ mod tests {
     #[tokio::test]
     async fn a_reader_of_one_machine_gets_no_events_of_another_one() {
         let guarded =
-            Guarded::start(&["reader:door", "operator"].map(|grant| grant.parse().unwrap()), 4).await;
+            Guarded::start(&["reader:door", "operator"].map(|grant| grant.parse().unwrap())).await;
         let mut events = watch_as_p0(&guarded).await;
         let operator = [("authorization", "Bearer p1")];
         let create = "/v1/machines/lifecycle/instances";
@@ -854,7 +854,7 @@ mod tests {
 
     #[tokio::test]
     async fn a_revoked_token_ends_a_stream_that_always_has_events() {
-        let guarded = Guarded::start(&["reader", "operator"].map(|grant| grant.parse().unwrap()), 4).await;
+        let guarded = Guarded::start(&["reader", "operator"].map(|grant| grant.parse().unwrap())).await;
         let mut events = watch_as_p0(&guarded).await;
         let operator = [("authorization", "Bearer p1")];
         let (status, told) = guarded.ask("DELETE", "/v1/principals/p0", &operator, "").await;

@@ -28,8 +28,8 @@ pub(crate) async fn migrate(app: App, call: Call) -> Result<Response, Failure> {
     })?;
     let proposed = app.propose(call.write_headers()?, command, false, call.timeout()?).await;
     let reply = proposed.map_err(|error| Failure::propose(&error))?.reply;
-    if let Reply::Rejected(Rejected { reason: Reason::MachineNotFound { machine, close }, .. }) = reply {
-        return Err(Failure::query(&QueryError::MachineNotFound { machine, suggestion: close }));
+    if let Reply::Rejected(Rejected { reason: Reason::MachineNotFound { machine }, .. }) = reply {
+        return Err(Failure::query(&QueryError::MachineNotFound { machine, suggestion: None }));
     }
     let Reply::Migrated(migrated) = reply else { return Err(translate::strange_reply()) };
     let Migrated { version, moved, failed, failure, next, index, term } = migrated;

@@ -185,7 +185,7 @@ mod tests {
     async fn concurrent_revocations_leave_an_operator() {
         for paths in [["/v1/principals/p1", "/v1/principals/p0"], ["/v1/principals/p0", "/v1/principals/p1"]]
         {
-            let guarded = Guarded::start(&[Grant::operator(), Grant::operator()], 4).await;
+            let guarded = Guarded::start(&[Grant::operator(), Grant::operator()]).await;
             let answers = tokio::join!(
                 guarded.ask("DELETE", paths[0], &[("authorization", "Bearer p0")], ""),
                 guarded.ask("DELETE", paths[1], &[("authorization", "Bearer p1")], ""),

@@ -496,7 +496,7 @@ pub(crate) mod tests {
 
     impl Guarded {
         /// Starts a test server with one principal for each element of `grants`. The principals are named `p0`, `p1` and so on.
-        pub(crate) async fn start(grants: &[Grant], level: u16) -> Guarded {
+        pub(crate) async fn start(grants: &[Grant]) -> Guarded {
             let directory = tempfile::tempdir().unwrap();
             let mut config = ServerConfig::default();
             config.node.data_dir = directory.path().to_owned();
@@ -505,7 +505,7 @@ pub(crate) mod tests {
             config.timeouts.election = Duration::from_millis(50);
             config.timeouts.heartbeat = Duration::from_millis(10);
             let server = Server::start(config.clone()).await.unwrap();
-            server.node().wait(|status| status.feature_level == Some(level)).await.unwrap();
+            server.node().wait(|status| status.feature_level >= Some(1)).await.unwrap();
             for (number, grant) in grants.iter().enumerate() {
                 let name = format!("p{number}");
                 let token = Some(Hash::of(&[name.as_bytes()]));
@@ -548,7 +548,7 @@ pub(crate) mod tests {
     /// "after this change you would have no rights".
     #[tokio::test]
     async fn a_key_for_an_unknown_principal_is_refused_for_that_reason() {
-        let mut guarded = Guarded::start(&[], 2).await;
+        let mut guarded = Guarded::start(&[]).await;
         let grants = vec!["operator".parse().unwrap()];
         guarded.caller = Some(Caller { name: "ann".to_owned(), grants, token: None });
         let (_, body) = guarded.ask("DELETE", "/v1/principals/bob/key", &[], "").await;
@@ -560,7 +560,7 @@ pub(crate) mod tests {
         let others = ["support", "reader:do", "definer:do"];
         let names = others.into_iter().chain(Role::ALL.map(Role::name));
         let grants: Vec<Grant> = names.map(|grant| grant.parse().unwrap()).collect();
-        let guarded = Guarded::start(&grants, 3).await;
+        let guarded = Guarded::start(&grants).await;
         for (method, path) in [("GET", "/v1/unknown"), ("PUT", "/livez")] {
             assert_eq!(guarded.ask(method, path, &[], "").await.0, 401, "{method} {path}");
         }
@@ -595,7 +595,7 @@ pub(crate) mod tests {
 
     #[tokio::test]
     async fn the_answers_and_the_history_belong_to_the_principal() {
-        let guarded = Guarded::start(&["proposer", "proposer"].map(|grant| grant.parse().unwrap()), 2).await;
+        let guarded = Guarded::start(&["proposer", "proposer"].map(|grant| grant.parse().unwrap())).await;
         let (one, other) = (("authorization", "Bearer p0"), ("authorization", "bearer p1"));
         let key = ("idempotency-key", "k");
         let create = "/v1/machines/lifecycle/instances";
@@ -626,7 +626,7 @@ pub(crate) mod tests {
 
     #[tokio::test]
     async fn long_answers_wait_for_each_other_and_short_ones_do_not_wait_for_them() {
-        let guarded = Guarded::start(&[Grant::operator()], 2).await;
+        let guarded = Guarded::start(&[Grant::operator()]).await;
         let token = [("authorization", "Bearer p0")];
         let ask = async |path| guarded.ask("GET", path, &token, "").await.0;
         let (turn, ended) =
@@ -668,7 +668,7 @@ pub(crate) mod tests {
             servers.push(Server::start_on(config.clone(), listeners).await.unwrap());
         }
         let server = servers.pop().unwrap();
-        server.node().wait(|status| status.feature_level >= Some(4)).await.unwrap();
+        server.node().wait(|status| status.feature_level >= Some(1)).await.unwrap();
         let token = Some(Hash::of(&[b"p0"]));
         let principal = Principal { token, grants: vec![Grant::operator()], key: None };
         let add = AccessChange::Add { name: "p0".to_owned(), principal };
@@ -708,17 +708,4 @@ pub(crate) mod tests {
         guarded.server.shutdown_with_all().await;
     }
 
-    /// Adding a principal must be refused while the cluster's feature level is too low: nodes of an older release cannot decode the command.
-    #[tokio::test]
-    async fn no_principal_enters_the_log_before_all_nodes_understand_it() {
-        let mut guarded = Guarded::start(&[], 1).await;
-        guarded.caller =
-            Some(Caller { name: "ann".to_owned(), grants: vec![Grant::operator()], token: None });
-        let last = guarded.server.node().status().last_index;
-        let add = r#"{"roles":["operator"]}"#;
-        let (status, body) = guarded.ask("PUT", "/v1/principals/ann", &[], add).await;
-        assert!(status == 409 && body.contains("need feature level 2, and the cluster has 1"), "{body}");
-        assert_eq!(guarded.server.node().status().last_index, last);
-        guarded.server.shutdown().await;
-    }
 }

@@ -90,7 +90,7 @@ mod tests {
     #[tokio::test]
     async fn only_the_signed_proposal_of_the_caller_is_admitted_and_its_copies_get_the_first_answer() {
         let roles = ["proposer", "proposer", "operator"].map(|role| role.parse().unwrap());
-        let guarded = Guarded::start(&roles, 2).await;
+        let guarded = Guarded::start(&roles).await;
         let token = |name: &str| format!("Bearer {name}");
         let pair = Ed25519KeyPair::from_seed_unchecked(&[1; 32]).unwrap();
         let body = format!(r#"{{"public_key":"{}"}}"#, to_hex(pair.public_key().as_ref()));

@@ -1,34 +1,31 @@
-//! Validates a definition: converts its syntax tree into a `Draft` and reports every error. Warnings are in `lint.rs`.
-//!
-//! Every node repeats the validation when it applies a definition, so all nodes must have the same rules.
-//! A stricter rule in a later release must therefore depend on a new feature level, or give only a warning.
+//! Reads the top level of a definition and its states.
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use crate::check::draft::{Draft, DraftState, Handlers};
+use crate::check::keys::{EVENT_KEYS, MACHINE_KEYS, STATE_KEYS, check_keys};
+use crate::check::members::{find, object, string, type_mismatch};
+use crate::check::wording::{assignment, join, quoted};
+use crate::check::{fields};
+use crate::definition::{Migration};
 use crate::diagnostic::{Report, Span};
-use crate::draft::{Draft, DraftState, Handlers, Migration};
-use crate::fields::{self, Field};
-use crate::format::Format;
-use crate::keys::{EVENT_KEYS, MACHINE_KEYS, STATE_KEYS, check_keys};
-use crate::members::{find, object, string, type_mismatch};
+use crate::field::{Field};
 use crate::names::{MAX_NAME_BYTES, check_name};
-use crate::suggest::did_you_mean;
-use crate::value::{Item, Member, Value, object_kind};
-use crate::wording::{assignment, join, quoted};
+use crate::syntax::format::{Format};
+use crate::syntax::tree::{Item, Member, Value, object_kind};
 
 /// The maximum number of states of a machine.
 pub const MAX_STATES: usize = 1_024;
 /// The maximum number of different events of a machine.
 pub const MAX_EVENTS: usize = 1_024;
-/// The maximum number of transitions in a machine definition. Each event in each `on` table of the TOML or JSON text counts as one transition.
+/// The maximum number of entries in all `on` tables of a definition.
 pub const MAX_TRANSITIONS: usize = 16_384;
 /// The maximum length of a description, in bytes.
 pub const MAX_DESCRIPTION_BYTES: usize = 4_096;
 /// The maximum number of tags of a machine or a state.
 pub const MAX_TAGS: usize = 64;
 
-/// Validates the parsed TOML or JSON document `root`, and converts it to a `Draft` of a machine definition. Adds all errors to `report`. The caller
-/// may use the result only if `report` then has no errors.
+/// Validates the document `root`. The result is usable only if `report` has no errors afterwards.
 pub(crate) fn draft(root: &Item, report: &mut Report) -> Option<Draft> {
     let Value::Object(members) = &root.value else {
         type_mismatch(root, "", object_kind(report.format), report);
@@ -50,8 +47,8 @@ pub(crate) fn draft(root: &Item, report: &mut Report) -> Option<Draft> {
     if let (Some(migration), Some(version), Some(found)) = (&migration, version, find(members, "migrate"))
         && migration.from >= version
     {
-        let message = format!("version {version} cannot follow version {}", migration.from);
-        let hint = Some("write the number of an older version".to_owned());
+        let message = format!("cannot migrate from version {} to version {version}", migration.from);
+        let hint = Some("`from` must be lower than `version`".to_owned());
         report.error(found.key_span, "migrate.from", message, hint);
     }
     Some(Draft {
@@ -88,15 +85,15 @@ fn payloads(members: &[Member], report: &mut Report) -> BTreeMap<String, Vec<Fie
 
 fn format_number(root: &Item, members: &[Member], report: &mut Report) {
     let Some(found) = find(members, "format") else {
-        let hint = format!("write {} at the top", assignment(report, "format", "1"));
-        report.error(root_span(root), "format", "`format` is missing", Some(hint));
+        let hint = format!("add {} at the top", assignment(report, "format", "1"));
+        report.error(root_span(root), "format", "missing key `format`", Some(hint));
         return;
     };
     match found.item.value {
         Value::Int(1) | Value::Invalid => {}
         Value::Int(other) => {
-            let message = format!("format {other} is not supported by this version");
-            let hint = format!("this version reads {}", assignment(report, "format", "1"));
+            let message = format!("unsupported format {other}");
+            let hint = format!("this release supports {}", assignment(report, "format", "1"));
             report.error(found.item.span, "format", message, Some(hint));
         }
         Value::Null | Value::Bool(_) | Value::String(_) | Value::Array(_) | Value::Object(_) => {
@@ -107,8 +104,8 @@ fn format_number(root: &Item, members: &[Member], report: &mut Report) {
 
 fn machine_name(root: &Item, members: &[Member], report: &mut Report) -> Option<String> {
     let Some(found) = find(members, "machine") else {
-        let hint = format!("write {}: the machine's name", assignment(report, "machine", "\"job\""));
-        report.error(root_span(root), "machine", "`machine` is missing", Some(hint));
+        let hint = format!("name the machine, for example {}", assignment(report, "machine", "\"job\""));
+        report.error(root_span(root), "machine", "missing key `machine`", Some(hint));
         return None;
     };
     let name = string(&found.item, "machine", report)?;
@@ -117,20 +114,20 @@ fn machine_name(root: &Item, members: &[Member], report: &mut Report) -> Option<
 
 fn version(root: &Item, members: &[Member], report: &mut Report) -> Option<u64> {
     let Some(found) = find(members, "version") else {
-        let hint = format!("write {}, and raise it with every change", assignment(report, "version", "1"));
-        report.error(root_span(root), "version", "`version` is missing", Some(hint));
+        let hint = format!("add {} and increase it with every change", assignment(report, "version", "1"));
+        report.error(root_span(root), "version", "missing key `version`", Some(hint));
         return None;
     };
     match found.item.value {
         Value::Int(number) if number >= 1 => u64::try_from(number).ok(),
         Value::Int(number) => {
-            let hint = Some("versions start at 1 and rise".to_owned());
+            let hint = Some("versions start at 1".to_owned());
             report.error(found.item.span, "version", format!("invalid version {number}"), hint);
             None
         }
         Value::Invalid => None,
         Value::Null | Value::Bool(_) | Value::String(_) | Value::Array(_) | Value::Object(_) => {
-            type_mismatch(&found.item, "version", "an integer from 1", report);
+            type_mismatch(&found.item, "version", "a positive integer", report);
             None
         }
     }
@@ -146,14 +143,14 @@ fn initial(
     let Some(found) = find(members, "initial") else {
         let first = names.next().unwrap_or("Init");
         let assignment = assignment(report, "initial", &format!("\"{first}\""));
-        let hint = format!("write {assignment}: the state of new instances");
-        report.error(root_span(root), "initial", "`initial` is missing", Some(hint));
+        let hint = format!("set the state in which instances start, for example {assignment}");
+        report.error(root_span(root), "initial", "missing key `initial`", Some(hint));
         return None;
     };
     let name = string(&found.item, "initial", report)?;
     // If the definition has no `states`, that error was already reported. Do not also report `initial` as an unknown state.
     if states.is_some() && !names.clone().any(|state| state == name) {
-        let message = format!("`initial` names the unknown state {}", quoted(name));
+        let message = format!("unknown initial state {}", quoted(name));
         let hint = report.suggestion(name, names);
         report.error(found.item.span, "initial", message, hint);
         return None;
@@ -176,20 +173,20 @@ fn states(
     report: &mut Report,
 ) -> Option<StateGraph> {
     let hint = match report.format {
-        Format::Toml => "write at least one, as in [states.Init]",
-        Format::Json => "write at least one, as in \"states\": {\"Init\": {}}",
+        Format::Toml => "add at least one state, for example [states.Init]",
+        Format::Json => "add at least one state, for example \"states\": {\"Init\": {}}",
     };
     let Some(found) = find(members, "states") else {
-        report.error(root_span(root), "states", "the machine has no states", Some(hint.to_owned()));
+        report.error(root_span(root), "states", "machine has no states", Some(hint.to_owned()));
         return None;
     };
     let declared = object(&found.item, "states", report)?;
     if declared.is_empty() {
-        report.error(found.key_span, "states", "the machine has no states", Some(hint.to_owned()));
+        report.error(found.key_span, "states", "machine has no states", Some(hint.to_owned()));
         return None;
     }
     if declared.len() > MAX_STATES {
-        let message = format!("the machine has {} states, the limit is {MAX_STATES}", declared.len());
+        let message = format!("too many states: {} (limit {MAX_STATES})", declared.len());
         report.error(found.key_span, "states", message, None);
         return None;
     }
@@ -203,11 +200,11 @@ fn states(
     for state in &drafts {
         if state.on_timeout.last().is_some_and(|last| limited(&last.target)) {
             let path = join(&join("states", &state.name), "onTimeout");
-            let hint = Some("end with a transition to a state without a limit".to_owned());
+            let hint = Some("add a fallback to a state without a `limit`".to_owned());
             reader.report.error(
                 found.key_span,
                 &path,
-                "the last transition leads to a state with a limit",
+                "the last `onTimeout` transition cannot target a state with a `limit`",
                 hint,
             );
         }
@@ -215,19 +212,19 @@ fn states(
 
     let transitions: usize = on.len() + drafts.iter().map(|state| state.on.len()).sum::<usize>();
     if transitions > MAX_TRANSITIONS {
-        let message = format!("the machine has {transitions} transitions, the limit is {MAX_TRANSITIONS}");
+        let message = format!("too many transitions: {transitions} (limit {MAX_TRANSITIONS})");
         report.error(found.key_span, "states", message, None);
     }
     let handled = drafts.iter().flat_map(|state| &state.on).chain(&on);
     let events: BTreeSet<&String> = handled.map(|(event, _)| event).collect();
     if events.len() > MAX_EVENTS {
-        let message = format!("the machine has {} events, the limit is {MAX_EVENTS}", events.len());
+        let message = format!("too many events: {} (limit {MAX_EVENTS})", events.len());
         report.error(found.key_span, "states", message, None);
     }
     for event in payloads.keys().filter(|event| !events.contains(event)) {
         let found = find(members, "events").map_or(root_span(root), |found| found.key_span);
         let hint = report.suggestion(event, events.iter().map(|event| event.as_str()));
-        report.error(found, &join("events", event), "no state handles this event", hint);
+        report.error(found, &join("events", event), "event is declared but never handled", hint);
     }
     Some(StateGraph { on, states: drafts, migration })
 }
@@ -245,8 +242,8 @@ impl StateReader<'_, '_> {
     fn state(&mut self, member: &Member) -> DraftState {
         let path = join("states", &member.key);
         if named(&member.key, member.key_span, &path, self.report) && member.key == "ignore" {
-            let hint = Some("`ignore` stands for an ignored event".to_owned());
-            self.report.error(member.key_span, &path, "a state cannot have the name `ignore`", hint);
+            let hint = Some("`ignore` marks an event as ignored; choose another name".to_owned());
+            self.report.error(member.key_span, &path, "`ignore` is a reserved name", hint);
         }
         let mut draft = DraftState::named(&member.key);
         let Some(members) = object(&member.item, &path, self.report) else { return draft };
@@ -260,7 +257,7 @@ impl StateReader<'_, '_> {
             draft.on = self.handlers(on, &on_path);
             if draft.is_final && !draft.on.is_empty() {
                 let hint = Some("remove `on`, or remove `type` if the state is not final".to_owned());
-                self.report.error(on.key_span, &on_path, "a final state handles no events", hint);
+                self.report.error(on.key_span, &on_path, "a final state cannot handle events", hint);
             }
         }
         self.timeout(members, &path, &mut draft);
@@ -277,15 +274,13 @@ impl StateReader<'_, '_> {
             "final" => return true,
             "atomic" => {}
             "compound" | "parallel" | "history" | "choice" => {
-                let message = format!("states of type {kind:?} are not supported by this version");
+                let message = format!("unsupported state type {kind:?}");
                 self.report.error(found.item.span, &path, message, None);
             }
             _ => {
-                let message = format!("unknown type {}", quoted(kind));
-                let hint = did_you_mean(kind, ["final", "atomic"]).map_or_else(
-                    || "write \"final\" for a final state, or leave `type` out".to_owned(),
-                    |name| format!("did you mean {name:?}?"),
-                );
+                let message = format!("unknown state type {}", quoted(kind));
+                let hint = self.report.suggestion(kind, ["final", "atomic"]);
+                let hint = hint.unwrap_or_else(|| "use \"final\" for a final state, or omit `type`".to_owned());
                 self.report.error(found.item.span, &path, message, Some(hint));
             }
         }
@@ -298,7 +293,7 @@ pub(crate) fn description(members: &[Member], path: &str, report: &mut Report) -
     let path = join(path, "description");
     let text = string(&found.item, &path, report)?;
     if text.len() > MAX_DESCRIPTION_BYTES {
-        let message = format!("a description has {} bytes, the limit is {MAX_DESCRIPTION_BYTES}", text.len());
+        let message = format!("description is too long: {} bytes (limit {MAX_DESCRIPTION_BYTES})", text.len());
         report.error(found.item.span, &path, message, None);
     }
     (!text.is_empty()).then(|| text.to_owned())
@@ -312,7 +307,7 @@ fn tags(members: &[Member], path: &str, report: &mut Report) -> Vec<String> {
         return Vec::new();
     };
     if items.len() > MAX_TAGS {
-        let message = format!("there are {} tags, the limit is {MAX_TAGS}", items.len());
+        let message = format!("too many tags: {} (limit {MAX_TAGS})", items.len());
         report.error(found.key_span, &path, message, None);
     }
     let mut seen = BTreeSet::new();
@@ -320,7 +315,7 @@ fn tags(members: &[Member], path: &str, report: &mut Report) -> Vec<String> {
         let path = format!("{path}[{index}]");
         let Some(tag) = string(item, &path, report) else { continue };
         if tag.is_empty() || tag.len() > MAX_NAME_BYTES {
-            let message = format!("a tag has {} bytes, allowed are 1 to {MAX_NAME_BYTES}", tag.len());
+            let message = format!("a tag must be 1 to {MAX_NAME_BYTES} bytes long, found {}", tag.len());
             report.error(item.span, &path, message, None);
         } else if !seen.insert(tag) {
             report.error(item.span, &path, format!("duplicate tag {}", quoted(tag)), None);
@@ -335,14 +330,29 @@ fn tags(members: &[Member], path: &str, report: &mut Report) -> Vec<String> {
 pub(crate) fn meta(members: &[Member], path: &str, report: &mut Report) -> Option<Value> {
     let found = find(members, "meta")?;
     let content = object(&found.item, &join(path, "meta"), report)?;
+    check_reserved_keys(&found.item, &join(path, "meta"), report);
     (!content.is_empty()).then(|| found.item.value.clone())
+}
+
+/// The API returns definitions as `serde_json::Value`, which would misread these keys.
+fn check_reserved_keys(item: &Item, path: &str, report: &mut Report) {
+    if let Value::Array(items) = &item.value {
+        items.iter().for_each(|item| check_reserved_keys(item, path, report));
+    } else if let Value::Object(members) = &item.value {
+        for member in members {
+            if member.key.starts_with(quorate_api::strict::RESERVED_KEY_PREFIX) {
+                report.error(member.key_span, path, format!("reserved key {}", quoted(&member.key)), None);
+            }
+            check_reserved_keys(&member.item, path, report);
+        }
+    }
 }
 
 pub(crate) fn named(name: &str, span: Span, path: &str, report: &mut Report) -> bool {
     match check_name(name) {
         Ok(()) => true,
-        Err(detail) => {
-            report.error(span, path, detail, None);
+        Err(error) => {
+            report.error(span, path, error.to_string(), None);
             false
         }
     }

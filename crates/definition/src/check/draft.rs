@@ -1,16 +1,18 @@
-//! The intermediate form of a definition, between source text and canonical form. It is normalised, but still refers to states by name.
+//! A validated definition that still refers to states by name, and its conversion to canonical form.
 
-use std::collections::BTreeMap;
-use std::sync::Arc;
+use std::collections::{BTreeMap};
+use std::sync::{Arc};
 
-use crate::expression::Expression;
-use crate::fields::{self, Field};
-use crate::value::{Item, Value, member};
+use crate::check::{fields};
+use crate::definition::{Migration, TimeoutDuration};
+use crate::expr::eval::{Expression};
+use crate::field::{Field};
+use crate::syntax::tree::{Item, Member, Value, member};
 
 /// The events that a state handles: pairs of an event name and its effect.
 pub(crate) type Handlers = Vec<(String, DraftHandler)>;
 
-/// A parsed and normalised definition, from which a `Definition` is built.
+/// A parsed and normalized definition, from which a `Definition` is built.
 #[derive(Clone, Debug)]
 pub(crate) struct Draft {
     pub(crate) machine: String,
@@ -71,7 +73,7 @@ pub(crate) struct DraftTransition {
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(crate) struct Limit {
     pub(crate) max: u64,
-    /// An index into the definition's list of context fields (the data fields of an instance). If set, `max` applies separately to each value of that field.
+    /// The index of a context field. If set, `max` applies to each of its values separately.
     pub(crate) per: Option<usize>,
 }
 
@@ -80,30 +82,6 @@ pub(crate) struct Limit {
 pub(crate) struct Timeout {
     pub(crate) text: String,
     pub(crate) limit: TimeoutDuration,
-}
-
-/// The duration of a state's timeout.
-#[derive(Clone, PartialEq, Eq, Debug)]
-pub(crate) enum TimeoutDuration {
-    /// A constant duration, in milliseconds.
-    Fixed(u64),
-    /// An expression that computes the duration in milliseconds.
-    Computed(Arc<Expression>),
-}
-
-/// The rules for migrating instances of an older version of the machine to this version.
-#[derive(Clone, PartialEq, Eq, Debug)]
-pub(crate) struct Migration {
-    /// The version from which instances migrate.
-    pub(crate) from: u64,
-    /// The new names of states, by their old names. Other states keep their name.
-    pub(crate) states: BTreeMap<String, String>,
-    /// Context fields of the older version, declared in `migrate.context` so that the migration's expressions can read them.
-    pub(crate) context: Vec<Field>,
-    /// The fields that the migration's expressions may refer to: all context fields of the new version, plus the old fields that `migrate.context` declares.
-    pub(crate) readable: Vec<Field>,
-    /// The context updates of the migration. Each pair is (position of the context field, expression for its new value).
-    pub(crate) assign: Vec<(usize, Arc<Expression>)>,
 }
 
 impl Migration {
@@ -196,7 +174,7 @@ impl Draft {
 pub(crate) fn assignments<'a>(
     assign: &[(usize, Arc<Expression>)],
     name: &impl Fn(usize) -> &'a str,
-) -> Option<crate::value::Member> {
+) -> Option<Member> {
     let value = |(field, value): &(usize, Arc<Expression>)| member(name(*field), Value::string(&value.text));
     (!assign.is_empty()).then(|| member("assign", Value::Object(assign.iter().map(value).collect())))
 }
@@ -271,7 +249,7 @@ fn annotations<'a>(
     description: Option<&'a String>,
     tags: &'a [String],
     meta: Option<&'a Value>,
-) -> impl Iterator<Item = crate::value::Member> + use<'a> {
+) -> impl Iterator<Item = Member> + use<'a> {
     let tag_items = tags.iter().map(|tag| Item::from(Value::string(tag))).collect();
     let tags = (!tags.is_empty()).then_some(Value::Array(tag_items));
     let description = description.map(|text| Value::string(text));

@@ -1,17 +1,16 @@
-//! The allowed keys of each part of a definition. All other keys are refused.
-//! Keys for known but unsupported features, such as those of the XState library, get a specific error message.
+//! The keys that each part of a definition accepts.
 
-use crate::diagnostic::Report;
-use crate::value::Member;
-use crate::wording::{join, quoted};
 
-/// The TOML or JSON keys for one kind of object in a machine definition, such as a state or a transition.
+use crate::check::wording::{join, quoted};
+use crate::diagnostic::{Report};
+use crate::syntax::tree::{Member};
+
+/// The keys of one kind of table.
 pub(crate) struct Keys {
-    /// How error messages name the TOML or JSON object that holds these keys, for example "a state".
+    /// The name of the table in messages, such as "a state".
     what: &'static str,
-    /// The TOML or JSON keys that this version of Quorate accepts in this part of a machine definition.
     known: &'static [&'static str],
-    /// Keys that are recognised but refused: they belong to the XState library or to future Quorate releases.
+    /// Keys of XState or of planned features, which get a more specific error.
     unsupported: &'static [&'static str],
 }
 
@@ -61,7 +60,7 @@ pub(crate) const MACHINE_KEYS: Keys = Keys {
     ],
 };
 
-/// The TOML or JSON keys that describe a state in a machine definition.
+/// The keys of a state.
 pub(crate) const STATE_KEYS: Keys = Keys {
     what: "a state",
     known: &["description", "tags", "meta", "type", "on", "timeout", "onTimeout", "retain", "limit"],
@@ -105,7 +104,7 @@ pub(crate) const FIELD_KEYS: Keys = Keys {
     unsupported: &["enum", "format", "minLength", "pattern", "properties"],
 };
 
-/// The TOML or JSON keys that describe a transition in a machine definition.
+/// The keys of a transition.
 pub(crate) const TRANSITION_KEYS: Keys = Keys {
     what: "a transition",
     known: &["target", "description", "meta", "guard", "assign", "roles", "reenter"],
@@ -128,8 +127,8 @@ pub(crate) fn check_keys(members: &[Member], path: &str, keys: &Keys, report: &m
         }
         let path = join(path, key);
         if keys.unsupported.contains(&key) {
-            let message = format!("`{key}` is not supported by this version");
-            let hint = Some("remove it, or keep it under `meta`, where any content is allowed".to_owned());
+            let message = format!("unsupported key `{key}`");
+            let hint = Some("remove it, or move it under `meta`, which accepts any content".to_owned());
             report.error(member.key_span, &path, message, hint);
             continue;
         }
@@ -137,7 +136,7 @@ pub(crate) fn check_keys(members: &[Member], path: &str, keys: &Keys, report: &m
             OTHER_NAMES.iter().find(|(theirs, ours)| *theirs == key && keys.known.contains(ours));
         let close = other_name.map(|(_, ours)| format!("did you mean {ours:?}?"));
         let close = close.or_else(|| report.suggestion(key, keys.known.iter().copied()));
-        let hint = close.unwrap_or_else(|| format!("{} has {}", keys.what, list(keys.known)));
+        let hint = close.unwrap_or_else(|| format!("{} accepts {}", keys.what, list(keys.known)));
         report.error(member.key_span, &path, format!("unknown key {}", quoted(key)), Some(hint));
     }
 }

@@ -2,10 +2,10 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use crate::diagnostic::Report;
-use crate::draft::{Draft, DraftHandler, DraftState, DraftTransition};
-use crate::value::{Item, KeyPath, Value};
-use crate::wording::{assignment, join};
+use crate::check::draft::{Draft, DraftHandler, DraftState, DraftTransition};
+use crate::check::wording::{assignment, join};
+use crate::diagnostic::{Report, Span};
+use crate::syntax::tree::{Item, KeyPath, Value};
 
 /// Reports suspicious parts of a definition. `root` is the parsed source text; it is used to locate each warning in that text.
 pub(crate) fn lint(draft: &Draft, root: &Item, report: &mut Report) {
@@ -14,13 +14,13 @@ pub(crate) fn lint(draft: &Draft, root: &Item, report: &mut Report) {
         let path = join("states", &state.name);
         let Some(span) = key_span(root, &state.name) else { continue };
         if !reached.contains(state.name.as_str()) {
-            let message = format!("no path leads from {:?} to state {:?}", draft.initial, state.name);
+            let message = format!("state {:?} is unreachable from {:?}", state.name, draft.initial);
             report.warning(span, &path, message, None);
         }
         if !state.is_final && targets(draft, state).next().is_none() {
-            let message = format!("no event leads out of state {:?}, and it is not final", state.name);
+            let message = format!("state {:?} has no outgoing transitions but is not final", state.name);
             let hint =
-                Some(format!("write {} if it is a final state", assignment(report, "type", "\"final\"")));
+                Some(format!("add {} if this state is final", assignment(report, "type", "\"final\"")));
             report.warning(span, &path, message, hint);
         }
         let never = |transition: &&DraftTransition| {
@@ -28,7 +28,7 @@ pub(crate) fn lint(draft: &Draft, root: &Item, report: &mut Report) {
         };
         for transition in transitions(&state.on).chain(&state.on_timeout).filter(never) {
             let message =
-                format!("a transition to {:?} is never taken: its guard is never true", transition.target);
+                format!("the guard of the transition to {:?} is never true", transition.target);
             report.warning(span, &path, message, None);
         }
     }
@@ -68,7 +68,7 @@ fn transitions<'a>(
 }
 
 /// The position of a state's name in the source.
-fn key_span(root: &Item, state: &str) -> Option<crate::diagnostic::Span> {
+fn key_span(root: &Item, state: &str) -> Option<Span> {
     let Value::Object(members) = &root.value else { return None };
     let states = members.iter().find(|member| member.key == "states")?;
     let Value::Object(states) = &states.item.value else { return None };
@@ -79,12 +79,12 @@ fn key_span(root: &Item, state: &str) -> Option<crate::diagnostic::Span> {
 fn large_integers(item: &Item, key_path: &mut KeyPath, report: &mut Report) {
     match &item.value {
         Value::Int(number) if number.unsigned_abs() > MAX_EXACT => {
-            let message = "an integer beyond 2^53 is rounded by many readers of JSON";
+            let message = "many JSON parsers round integers beyond 2^53";
             report.warning(
                 item.span,
                 &key_path.to_string(),
                 message,
-                Some("write it as a string".to_owned()),
+                Some("use a string instead".to_owned()),
             );
         }
         Value::Array(items) => {

@@ -1,24 +1,25 @@
 //! Reads the transitions and the timeout of a state.
 
-use std::sync::Arc;
+use std::sync::{Arc};
 
-use crate::data::Type;
+use crate::check::document::{StateReader, description, meta, named};
+use crate::check::draft::{DraftHandler, DraftState, DraftTransition, Handlers, Limit, Timeout};
+use crate::check::keys::{LIMIT_KEYS, TRANSITION_KEYS, check_keys};
+use crate::check::members::{find, object, string, type_mismatch};
+use crate::check::wording::{join, quoted};
+use crate::definition::{TimeoutDuration};
 use crate::diagnostic::{Report, Span};
-use crate::draft::{DraftHandler, DraftState, DraftTransition, Handlers, Limit, Timeout, TimeoutDuration};
-use crate::expression::Expression;
-use crate::keys::{LIMIT_KEYS, TRANSITION_KEYS, check_keys};
-use crate::members::{find, object, string, type_mismatch};
-use crate::parse_expression::{CompileError, Declarations};
-use crate::validate::{StateReader, description, meta, named};
-use crate::value::{Item, Member, Value};
-use crate::wording::{join, quoted};
+use crate::expr::data::{Type};
+use crate::expr::eval::{Expression};
+use crate::expr::parser::{CompileError, Declarations};
+use crate::syntax::tree::{Item, Member, Value};
 
 /// The maximum number of alternative transitions for one event.
 const MAX_ALTERNATIVES: usize = 16;
-/// A transition can list the roles that may trigger it. This is the maximum length of that list.
+/// The maximum number of roles of one transition.
 const MAX_ROLES: usize = 16;
 /// The longest timeout: 100 years, in milliseconds.
-pub(crate) const MAX_TIMEOUT_MS: u64 = 100 * 365 * 24 * 3_600_000;
+pub const MAX_TIMEOUT_MS: u64 = 100 * 365 * 24 * 3_600_000;
 
 impl StateReader<'_, '_> {
     /// Reads the events under the key `on`, with their transitions.
@@ -28,8 +29,8 @@ impl StateReader<'_, '_> {
         for member in members {
             let path = join(path, &member.key);
             if member.key == "*" {
-                let message = "the wildcard `*` is not supported by this version";
-                let hint = Some("name the events one by one".to_owned());
+                let message = "the wildcard event `*` is not supported";
+                let hint = Some("list each event explicitly".to_owned());
                 self.report.error(member.key_span, &path, message, hint);
                 continue;
             }
@@ -55,14 +56,14 @@ impl StateReader<'_, '_> {
         };
         if items.is_empty() || items.len() > MAX_ALTERNATIVES {
             let message = match items.len() {
-                0 => "an array without a transition".to_owned(),
-                count => format!("there are {count} alternatives, the limit is {MAX_ALTERNATIVES}"),
+                0 => "expected at least one transition".to_owned(),
+                count => format!("too many transitions for one event: {count} (limit {MAX_ALTERNATIVES})"),
             };
             self.report.error(
                 member.item.span,
                 path,
                 message,
-                Some("write the target, or \"ignore\"".to_owned()),
+                items.is_empty().then(|| "name a target state, or use \"ignore\"".to_owned()),
             );
             return Vec::new();
         }
@@ -70,8 +71,8 @@ impl StateReader<'_, '_> {
         for (index, item) in items.iter().enumerate() {
             let path = if items.len() > 1 { format!("{path}[{index}]") } else { path.to_owned() };
             if transitions.last().is_some_and(DraftTransition::is_unconditional) {
-                let hint = Some("give the one before it a `guard` or `roles`".to_owned());
-                self.report.error(item.span, &path, "this transition is never taken", hint);
+                let hint = Some("the previous transition always matches; give it a `guard` or `roles`".to_owned());
+                self.report.error(item.span, &path, "unreachable transition", hint);
                 break;
             }
             transitions.extend(self.transition(item, item.span, &path, names));
@@ -95,7 +96,7 @@ impl StateReader<'_, '_> {
                 type_mismatch(
                     item,
                     path,
-                    "a state's name, \"ignore\" or a transition with `target`",
+                    "a state name, \"ignore\" or a transition",
                     self.report,
                 );
                 return None;
@@ -111,8 +112,8 @@ impl StateReader<'_, '_> {
         let roles = find(members, "roles").map_or_else(Vec::new, |found| self.roles(found, path));
         let reenter = find(members, "reenter").is_some_and(|found| self.boolean(found, path));
         let Some(found) = find(members, "target") else {
-            let hint = Some("write the state that it goes to".to_owned());
-            self.report.error(key_span, path, "a transition without `target`", hint);
+            let hint = Some("set `target` to the state that the transition enters".to_owned());
+            self.report.error(key_span, path, "missing key `target`", hint);
             return None;
         };
         let path = join(path, "target");
@@ -135,7 +136,7 @@ impl StateReader<'_, '_> {
             return Vec::new();
         };
         if items.is_empty() || items.len() > MAX_ROLES {
-            let message = format!("there are {} roles, allowed are 1 to {MAX_ROLES}", items.len());
+            let message = format!("expected 1 to {MAX_ROLES} roles, found {}", items.len());
             self.report.error(found.item.span, &path, message, None);
         }
         let mut roles = Vec::new();
@@ -143,7 +144,7 @@ impl StateReader<'_, '_> {
             let Some(role) = string(item, &path, self.report) else { continue };
             match role.parse::<quorate_api::access::Grant>() {
                 Ok(grant) if grant.machines.is_empty() => roles.push(role.to_owned()),
-                Ok(_) => self.report.error(item.span, &path, "a role without a prefix is needed here", None),
+                Ok(_) => self.report.error(item.span, &path, "a role cannot have a machine prefix here", None),
                 Err(why) => self.report.error(item.span, &path, why, None),
             }
         }
@@ -164,7 +165,7 @@ impl StateReader<'_, '_> {
                 let fields = self.context.iter().map(|field| field.name.as_str());
                 let hint = self.report.suggestion(&member.key, fields);
                 let hint = hint.unwrap_or_else(|| "declare it under `context`".to_owned());
-                let message = format!("the context has no field {}", quoted(&member.key));
+                let message = format!("unknown context field {}", quoted(&member.key));
                 self.report.error(member.key_span, &path, message, Some(hint));
                 continue;
             };
@@ -184,7 +185,7 @@ impl StateReader<'_, '_> {
         names: Declarations<'_>,
     ) -> Option<Arc<Expression>> {
         let text = string(item, path, self.report)?;
-        match Expression::read(text, names) {
+        match Expression::parse(text, names) {
             Ok(found) if found.kind == Type::Null || found.kind.unify(expected) == Some(expected) => {
                 Some(Arc::new(found))
             }
@@ -208,8 +209,8 @@ impl StateReader<'_, '_> {
         check_keys(parts, &path, &LIMIT_KEYS, self.report);
         let max = find(parts, "max").map(|max| &max.item.value);
         let Some(Value::Int(max @ 1..)) = max else {
-            let hint = Some("write it as in `limit = { max = 1, per = \"ctx.customer\" }`".to_owned());
-            self.report.error(found.key_span, &path, "a limit needs `max`, which is at least 1", hint);
+            let hint = Some("for example, `limit = { max = 1, per = \"ctx.customer\" }`".to_owned());
+            self.report.error(found.key_span, &path, "`limit` requires a `max` of at least 1", hint);
             return;
         };
         let mut limit = Limit { max: max.unsigned_abs(), per: None };
@@ -219,8 +220,8 @@ impl StateReader<'_, '_> {
             let field = text.strip_prefix("ctx.");
             limit.per = self.context.iter().position(|known| Some(known.name.as_str()) == field);
             if limit.per.is_none() {
-                let hint = Some("write it as in \"ctx.customer\"".to_owned());
-                self.report.error(per.item.span, &path, "`per` names one field of the context", hint);
+                let hint = Some("for example, \"ctx.customer\"".to_owned());
+                self.report.error(per.item.span, &path, "`per` must name a context field", hint);
             }
         }
         draft.limit = Some(limit);
@@ -231,8 +232,8 @@ impl StateReader<'_, '_> {
         let Some(found) = find(members, "retain") else { return };
         let path = join(path, "retain");
         if !draft.is_final {
-            let hint = Some("write `type = \"final\"` if it is a final state".to_owned());
-            self.report.error(found.key_span, &path, "only a final state has `retain`", hint);
+            let hint = Some("add `type = \"final\"` if this state is final".to_owned());
+            self.report.error(found.key_span, &path, "`retain` applies only to final states", hint);
             return;
         }
         let Some(text) = string(&found.item, &path, self.report) else { return };
@@ -242,8 +243,8 @@ impl StateReader<'_, '_> {
                     Some(Timeout { text: text.to_owned(), limit: TimeoutDuration::Fixed(limit_ms) });
             }
             None => {
-                let hint = Some("write it as in \"90d\"".to_owned());
-                self.report.error(found.item.span, &path, "expected a duration of at most 100 years", hint);
+                let hint = Some("for example, \"90d\"".to_owned());
+                self.report.error(found.item.span, &path, "`retain` must be a duration between 1 millisecond and 100 years", hint);
             }
         }
     }
@@ -254,11 +255,11 @@ impl StateReader<'_, '_> {
         let (Some(timeout), Some(then)) = (timeout, then) else {
             if let Some(alone) = timeout.or(then) {
                 let other = if alone.key == "timeout" { "onTimeout" } else { "timeout" };
-                let hint = Some(format!("write `{other}` too"));
+                let hint = Some(format!("add `{other}` to this state"));
                 self.report.error(
                     alone.key_span,
                     &join(path, &alone.key),
-                    format!("`{}` cannot be used alone", alone.key),
+                    format!("`{}` requires `{other}`", alone.key),
                     hint,
                 );
             }
@@ -274,8 +275,8 @@ impl StateReader<'_, '_> {
         draft.on_timeout = self.transitions(then, &then_path, names);
         match draft.on_timeout.last() {
             Some(last) if last.guard.is_some() => {
-                let hint = Some("add one without a guard: a timeout always moves the instance".to_owned());
-                self.report.error(then.key_span, &then_path, "the last transition has a guard", hint);
+                let hint = Some("add a fallback without a guard; a timeout must always cause a transition".to_owned());
+                self.report.error(then.key_span, &then_path, "the last `onTimeout` transition cannot have a guard", hint);
             }
             _ => {}
         }
@@ -283,7 +284,7 @@ impl StateReader<'_, '_> {
             self.report.error(
                 then.key_span,
                 &then_path,
-                "`onTimeout` cannot have `roles`: no client proposes a timeout",
+                "`onTimeout` cannot have `roles`, because a timeout has no caller",
                 None,
             );
         }
@@ -303,7 +304,7 @@ impl StateReader<'_, '_> {
             None if text.starts_with(|c: char| c.is_ascii_digit())
                 && text.chars().all(|c| c.is_ascii_alphanumeric() || c == ' ' || c == '.') =>
             {
-                let hint = Some("write a number and its unit, as in \"15m\" or \"1h30m\"".to_owned());
+                let hint = Some("use a number and a unit, such as \"15m\" or \"1h30m\"".to_owned());
                 self.report.error(timeout.item.span, &timeout_path, "invalid duration", hint);
                 None
             }
@@ -319,17 +320,17 @@ impl StateReader<'_, '_> {
             return true;
         }
         let (message, hint) = if target == "ignore" {
-            let hint = "write the event itself as \"ignore\", without `target`".to_owned();
+            let hint = "to ignore the event, set it to \"ignore\" instead of a transition".to_owned();
             ("`ignore` is not a state".to_owned(), Some(hint))
         } else if target.starts_with(['#', '.']) {
             let message = format!(
-                "relative and `#id` targets such as {} are not supported by this version",
+                "unsupported target {}",
                 quoted(target)
             );
-            (message, Some("write the state's name".to_owned()))
+            (message, Some("relative and `#id` targets are not supported; use the state name".to_owned()))
         } else {
             (
-                format!("unknown target {}", quoted(target)),
+                format!("unknown target state {}", quoted(target)),
                 self.report.suggestion(target, self.names.iter().copied()),
             )
         };
@@ -340,14 +341,15 @@ impl StateReader<'_, '_> {
 
 /// Reports an error in an expression at its position in the source. If the string has escape sequences, the whole string is marked.
 fn report_compile_error(report: &mut Report, item: &Item, text: &str, path: &str, error: CompileError) {
-    let CompileError { start, end, what, hint } = error;
+    let CompileError { start, end, .. } = error;
     let is_verbatim = item.span.end.saturating_sub(item.span.start) == text.len() + 2;
     let span = if is_verbatim {
         Span { start: item.span.start + 1 + start, end: item.span.start + 1 + end.max(start + 1) }
     } else {
         item.span
     };
-    report.error(span, path, what, hint);
+    let suggestion = report.suggestion(text.get(start..end).unwrap_or(""), error.candidates.iter().map(String::as_str));
+    report.error(span, path, error.what, suggestion.or(error.hint));
 }
 
 /// A duration such as `15m` or `1h30m`, in milliseconds. `None` for any other text.

@@ -1,8 +1,8 @@
-//! Formats TOML or JSON keys, key paths and user input for the errors and warnings about a machine definition.
+//! Formats keys and user input for error messages.
 
-use crate::diagnostic::Report;
-use crate::format::Format;
-use crate::names::check_name;
+use crate::diagnostic::{Report};
+use crate::names::{check_name};
+use crate::syntax::format::{Format};
 
 /// Formats a key and its value for a hint, in the syntax of the source (TOML or JSON).
 pub(crate) fn assignment(report: &Report, key: &str, value: &str) -> String {
@@ -12,14 +12,14 @@ pub(crate) fn assignment(report: &Report, key: &str, value: &str) -> String {
     }
 }
 
-/// Appends a TOML or JSON key to a dotted path such as `states.New`, for use in error messages.
+/// Appends a key to a dotted path such as `states.New`.
 pub(crate) fn join(path: &str, key: &str) -> String {
     let key = if check_name(key).is_ok() { key.to_owned() } else { quoted(key) };
     if path.is_empty() { key } else { format!("{path}.{key}") }
 }
 
-/// A text from a user, in quotes, escaped and shortened.
-pub(crate) fn quoted(text: &str) -> String {
+/// Quotes and escapes untrusted text for an error message, and cuts it after 80 characters.
+pub fn quoted(text: &str) -> String {
     const MAX_CHARS: usize = 80;
     match text.char_indices().nth(MAX_CHARS) {
         Some((end, _)) => format!("{:?}...", &text[..end]),

@@ -1,49 +1,56 @@
 //! The typed values of a context, of a payload and of expressions.
 
-use std::sync::Arc;
-
-use quorate_replica::state_machine::DecodeError;
+use std::sync::{Arc};
 
 use crate::meter::{COPY_BYTES_PER_UNIT, ITEMS_PER_UNIT};
-use crate::wire::{fail, put_bytes, put_varint, take_text, take_varint};
 
 /// The value of a context field, a payload field or an expression.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Debug)]
-pub(crate) enum Data {
-    /// The value of an optional field that is not set.
+pub enum Data {
+    /// An optional field that is not set.
     Null,
+    /// A boolean.
     Bool(bool),
+    /// A 64-bit signed integer.
     Int(i64),
+    /// A UTF-8 string.
     String(Arc<str>),
-    /// A list of values. Invariant: all items have the same type, and no item is null or a list.
+    /// A list of booleans, of integers or of strings. Build it with [`Data::list`].
     List(Arc<[Data]>),
 }
 
-/// The type of a value.
+/// The static type of a field or an expression. Replies store the discriminant, so add new variants at the end.
 #[derive(Copy, Clone, PartialEq, Eq, Debug)]
-pub(crate) enum Type {
+pub enum Type {
+    /// The type of `null`.
     Null,
+    /// `bool`.
     Bool,
+    /// `int`.
     Int,
+    /// `string`.
     String,
+    /// A list of booleans.
     BoolList,
+    /// A list of integers.
     IntList,
+    /// A list of strings.
     StringList,
-    /// The empty list, which fits every type of list.
+    /// The type of `[]`, which is compatible with every list type.
     EmptyList,
 }
 
 impl Type {
-    /// The type as it is written in a definition.
-    pub(crate) fn name(self) -> &'static str {
+    /// Describes the type for an error message, as in "must be an integer".
+    pub fn name(self) -> &'static str {
         match self {
             Type::Null => "null",
-            Type::Bool => "bool",
-            Type::Int => "int",
-            Type::String => "string",
-            Type::BoolList => "a list of bool",
-            Type::IntList => "a list of int",
-            Type::StringList => "a list of string",
+            Type::Bool => "a boolean",
+            Type::Int => "an integer",
+            Type::String => "a string",
+            Type::BoolList => "a list of booleans",
+            Type::IntList => "a list of integers",
+            Type::StringList => "a list of strings",
             Type::EmptyList => "an empty list",
         }
     }
@@ -80,8 +87,8 @@ impl Type {
 }
 
 impl Data {
-    /// The type of the value. A list without items has the type `Empty`.
-    pub(crate) fn kind(&self) -> Type {
+    /// Returns the type of the value.
+    pub fn kind(&self) -> Type {
         match self {
             Data::Null => Type::Null,
             Data::Bool(_) => Type::Bool,
@@ -91,30 +98,16 @@ impl Data {
         }
     }
 
-    /// Converts a JSON value. `None` for floats, objects, nested lists and lists of several types.
-    pub(crate) fn from_json(value: &serde_json::Value) -> Option<Data> {
-        Some(match value {
-            serde_json::Value::Null => Data::Null,
-            serde_json::Value::Bool(value) => Data::Bool(*value),
-            serde_json::Value::Number(number) => Data::Int(number.as_i64()?),
-            serde_json::Value::String(text) => Data::String(text.as_str().into()),
-            serde_json::Value::Array(items) => {
-                Data::list(items.iter().map(Data::from_json).collect::<Option<_>>()?)?
-            }
-            serde_json::Value::Object(_) => return None,
-        })
-    }
-
     /// Builds a list. `None` if the items have different types, or are null or lists.
-    pub(crate) fn list(items: Vec<Data>) -> Option<Data> {
+    pub fn list(items: Vec<Data>) -> Option<Data> {
         let kind = items.first().map(Data::kind);
         let fits =
             kind.is_none_or(|kind| kind.list().is_some() && items.iter().all(|item| item.kind() == kind));
         fits.then(|| Data::List(items.into()))
     }
 
-    /// The size of the value, in bytes.
-    pub(crate) fn bytes(&self) -> usize {
+    /// Returns the size that counts towards memory limits, in bytes: 8 per scalar, plus the length of each string.
+    pub fn bytes(&self) -> usize {
         match self {
             Data::Null | Data::Bool(_) | Data::Int(_) => NUMBER_BYTES,
             Data::String(text) => NUMBER_BYTES + text.len(),
@@ -126,7 +119,7 @@ impl Data {
     }
 
     /// The cost of [`Data::bytes`], which has to scan a list of strings.
-    pub(crate) fn size_cost(&self) -> usize {
+    pub fn size_cost(&self) -> usize {
         match self {
             Data::List(items) if self.kind() == Type::StringList => items.len() / ITEMS_PER_UNIT,
             Data::Null | Data::Bool(_) | Data::Int(_) | Data::String(_) | Data::List(_) => 0,
@@ -134,11 +127,12 @@ impl Data {
     }
 
     /// The cost of validating the value against a field, which may count the characters of a string.
-    pub(crate) fn check_cost(&self) -> usize {
+    pub fn check_cost(&self) -> usize {
         if let Data::String(text) = self { text.len() / COPY_BYTES_PER_UNIT } else { self.size_cost() }
     }
 
-    pub(crate) fn to_json(&self) -> serde_json::Value {
+    /// Converts the value to JSON.
+    pub fn to_json(&self) -> serde_json::Value {
         match self {
             Data::Null => serde_json::Value::Null,
             Data::Bool(value) => (*value).into(),
@@ -148,51 +142,6 @@ impl Data {
         }
     }
 
-    pub(crate) fn encode(&self, out: &mut Vec<u8>) {
-        match self {
-            Data::Null => out.push(0),
-            Data::Bool(value) => out.push(1 + u8::from(*value)),
-            Data::Int(number) => {
-                out.push(3);
-                put_varint(out, number.cast_unsigned());
-            }
-            Data::String(text) => {
-                out.push(4);
-                put_bytes(out, text.as_bytes());
-            }
-            Data::List(items) => {
-                out.push(5);
-                put_varint(out, items.len() as u64);
-                items.iter().for_each(|item| item.encode(out));
-            }
-        }
-    }
-
-    /// Decodes a value from the start of `rest`. Lists cannot be nested, so no recursion is needed.
-    pub(crate) fn decode(rest: &mut &[u8]) -> Result<Data, DecodeError> {
-        let (kind, after) = rest.split_first().ok_or_else(|| fail("a value ends early"))?;
-        *rest = after;
-        if *kind != 5 {
-            return Data::decode_single(*kind, rest);
-        }
-        let mut items = Vec::new();
-        for _ in 0..take_varint(rest)? {
-            let (kind, after) = rest.split_first().ok_or_else(|| fail("a list ends early"))?;
-            *rest = after;
-            items.push(Data::decode_single(*kind, rest)?);
-        }
-        Data::list(items).ok_or_else(|| fail("a list of several types"))
-    }
-
-    fn decode_single(kind: u8, rest: &mut &[u8]) -> Result<Data, DecodeError> {
-        match kind {
-            0 => Ok(Data::Null),
-            1 | 2 => Ok(Data::Bool(kind == 2)),
-            3 => Ok(Data::Int(take_varint(rest)?.cast_signed())),
-            4 => Ok(Data::String(take_text(rest)?.into())),
-            _ => Err(fail("an unknown kind of value")),
-        }
-    }
 }
 
 const NUMBER_BYTES: usize = 8;

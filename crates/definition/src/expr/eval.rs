@@ -1,20 +1,20 @@
-//! Expressions in guards, assignments and timeouts: a small subset of CEL (Common Expression Language). Types are checked when the definition is
-//! parsed. A result depends only on the instance, the payload and the log entry, so every node computes the same result.
+//! The syntax tree of an expression, and its evaluation.
 
-use std::sync::Arc;
+use std::sync::{Arc};
 
-use crate::data::{Data, Type};
-use crate::meter::Meter;
-use crate::parse_expression::{self, CompileError};
+use crate::expr::data::{Data, Type};
+use crate::expr::parser::{CompileError, Declarations};
+use crate::field::{Field};
+use crate::meter::{Meter};
 
-/// The maximum size of an expression, and of each text that it computes, in bytes.
-pub(crate) const MAX_EXPRESSION_BYTES: usize = 4 * 1024;
+/// The maximum length of an expression and of each string that it computes, in bytes. Also the maximum number of items in a computed list.
+pub const MAX_EXPRESSION_BYTES: usize = 4 * 1024;
 /// The maximum number of nested operations.
 pub(crate) const MAX_EXPRESSION_DEPTH: u32 = 32;
 
 /// A parsed and type-checked expression.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub(crate) struct Expression {
+pub struct Expression {
     pub(crate) text: Arc<str>,
     pub(crate) root: Node,
     pub(crate) kind: Type,
@@ -28,7 +28,6 @@ pub(crate) struct Node {
     pub(crate) what: Operation,
 }
 
-/// The operation in one node of an expression's syntax tree, such as a constant, a field access or an operator with its operands.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(crate) enum Operation {
     Value(Data),
@@ -73,67 +72,84 @@ pub(crate) enum BinaryOp {
     Contains,
 }
 
-/// The variables that an expression can read, and its evaluation budget.
+/// The variables that an expression can read, and the meter that pays for it.
 #[derive(Copy, Clone, Debug)]
-pub(crate) struct Scope<'a> {
-    pub(crate) context: &'a [Data],
-    pub(crate) event: &'a [Data],
-    pub(crate) state: &'a str,
-    pub(crate) id: &'a str,
-    pub(crate) actor: Option<&'a str>,
-    pub(crate) now_ms: u64,
-    pub(crate) meter: &'a Meter,
+pub struct Scope<'a> {
+    /// `ctx`: a valid value for each field in [`Declarations::context`].
+    pub context: &'a [Data],
+    /// `event`: a valid value for each field in [`Declarations::event`].
+    pub event: &'a [Data],
+    /// `state`: the name of the current state.
+    pub state: &'a str,
+    /// `id`: the id of the instance.
+    pub id: &'a str,
+    /// `actor`: the caller, if known.
+    pub actor: Option<&'a str>,
+    /// `now`: the time of the log entry, in milliseconds since the Unix epoch.
+    pub now_ms: u64,
+    /// Is charged one unit per operation, and one per 64 bytes of operands.
+    pub meter: &'a Meter,
 }
 
-/// The reason why the evaluation of an expression failed. The log stores variants by number, so add new variants at the end.
+/// Why an evaluation failed. Replies store the discriminant, so add new variants at the end.
 #[derive(Copy, Clone, PartialEq, Eq, Debug, thiserror::Error)]
 pub enum EvalErrorKind {
-    /// The result does not fit 64 bits.
-    #[error("a number does not fit 64 bits")]
+    /// The result does not fit in 64 bits.
+    #[error("integer overflow")]
     Overflow,
     /// A division by zero.
-    #[error("a division by zero")]
+    #[error("division by zero")]
     DivisionByZero,
     /// An optional field is not set.
-    #[error("an optional field is not set: ask for it with has()")]
+    #[error("optional field is not set (check it with has())")]
     Null,
     /// A list index is out of range.
-    #[error("the list has no item at this place")]
+    #[error("list index out of range")]
     IndexOutOfRange,
-    /// A text or a list would be too long.
-    #[error("a text or a list would have more than 4,096 bytes or items")]
+    /// A string or a list would be too long.
+    #[error("result exceeds 4096 bytes or items")]
     TooLong,
     /// Evaluating the expression would exceed the cost limit.
-    #[error("the expression costs too much")]
+    #[error("expression exceeds the cost limit")]
     Cost,
 }
 
-impl EvalErrorKind {
-    pub(crate) const ALL: [EvalErrorKind; 6] = [
-        EvalErrorKind::Overflow,
-        EvalErrorKind::DivisionByZero,
-        EvalErrorKind::Null,
-        EvalErrorKind::IndexOutOfRange,
-        EvalErrorKind::TooLong,
-        EvalErrorKind::Cost,
-    ];
-}
-
-/// A failed evaluation: the reason, and the byte offset of the failed operation in the text of the expression.
-#[derive(Copy, Clone, PartialEq, Eq, Debug)]
-pub(crate) struct EvalError {
-    pub(crate) at: usize,
-    pub(crate) error: EvalErrorKind,
+/// A failed evaluation.
+#[derive(Copy, Clone, PartialEq, Eq, Debug, thiserror::Error)]
+#[error("{kind} at position {}", .at + 1)]
+pub struct EvalError {
+    /// The byte offset of the failed operation in the expression.
+    pub at: usize,
+    /// What went wrong.
+    pub kind: EvalErrorKind,
 }
 
 impl Expression {
-    /// Parses an expression and checks its types.
-    pub(crate) fn read(
-        text: &str,
-        names: parse_expression::Declarations<'_>,
-    ) -> Result<Expression, CompileError> {
-        let (root, kind) = parse_expression::parse(text, names)?;
+    /// Parses and type-checks an expression.
+    ///
+    /// # Errors
+    /// Returns the first syntax or type error, or an error if `text` exceeds 4 KiB or 32 levels of nesting.
+    pub fn parse(text: &str, declarations: Declarations<'_>) -> Result<Expression, CompileError> {
+        let (root, kind) = super::parser::parse(text, declarations)?;
         Ok(Expression { text: text.into(), root, kind })
+    }
+
+    /// Parses a `where` filter: a boolean expression over the fields in `context`.
+    ///
+    /// # Errors
+    /// As [`Expression::parse`], and if the type is not boolean.
+    pub fn parse_filter(text: &str, context: &[Field]) -> Result<Expression, CompileError> {
+        let filter = Expression::parse(text, Declarations { context, event: None })?;
+        if filter.kind != Type::Bool {
+            let message = format!("expected a boolean, found {}", filter.kind.name());
+            return Err(CompileError::new(0..text.len(), message));
+        }
+        Ok(filter)
+    }
+
+    /// Returns the source text.
+    pub fn text(&self) -> &str {
+        &self.text
     }
 
     /// Whether the expression is constant and does not evaluate to true.
@@ -159,16 +175,25 @@ impl Expression {
         let meter = Meter::default();
         let scope =
             Scope { context: &[], event: &[], state: "", id: "", actor: None, now_ms: 0, meter: &meter };
-        is_constant(&self.root) && self.value(&scope) != Ok(Data::Bool(true))
+        is_constant(&self.root) && self.eval(&scope) != Ok(Data::Bool(true))
     }
 
     /// Evaluates the expression.
-    pub(crate) fn value(&self, scope: &Scope<'_>) -> Result<Data, EvalError> {
+    ///
+    /// # Errors
+    /// See [`EvalErrorKind`].
+    ///
+    /// # Panics
+    /// If `scope` does not match the declarations with which the expression was parsed.
+    pub fn eval(&self, scope: &Scope<'_>) -> Result<Data, EvalError> {
         Evaluator { scope }.value(&self.root)
     }
 
-    /// Evaluates the expression. Returns null if the expression is an optional field that is not set.
-    pub(crate) fn optional_value(&self, scope: &Scope<'_>) -> Result<Data, EvalError> {
+    /// Like [`eval`](Self::eval), but yields [`Data::Null`] if the result is an optional field that is not set.
+    ///
+    /// # Errors
+    /// See [`EvalErrorKind`].
+    pub fn eval_optional(&self, scope: &Scope<'_>) -> Result<Data, EvalError> {
         Evaluator { scope }.any_value(&self.root)
     }
 }
@@ -181,14 +206,14 @@ impl Evaluator<'_> {
     fn value(&self, node: &Node) -> Result<Data, EvalError> {
         let value = self.any_value(node)?;
         if value == Data::Null && !matches!(node.what, Operation::Value(_)) {
-            return Err(EvalError { at: node.at, error: EvalErrorKind::Null });
+            return Err(EvalError { at: node.at, kind: EvalErrorKind::Null });
         }
         Ok(value)
     }
 
     /// Evaluates the expression `node`. Returns null if `node` is an optional field that is not set.
     fn any_value(&self, node: &Node) -> Result<Data, EvalError> {
-        let fail = |error| EvalError { at: node.at, error };
+        let fail = |kind| EvalError { at: node.at, kind };
         self.charge(1, node)?;
         Ok(match &node.what {
             Operation::Value(value) => value.clone(),
@@ -229,7 +254,7 @@ impl Evaluator<'_> {
         reason = "each operator has the operands that its type check permits"
     )]
     fn binary(&self, node: &Node, operator: BinaryOp, operands: &[Node; 2]) -> Result<Data, EvalError> {
-        let fail = |error| EvalError { at: node.at, error };
+        let fail = |kind| EvalError { at: node.at, kind };
         let [left, right] = operands;
         match operator {
             BinaryOp::Or => return Ok(Data::Bool(self.boolean(left)? || self.boolean(right)?)),
@@ -306,10 +331,10 @@ impl Evaluator<'_> {
     }
 
     fn charge(&self, cost: usize, node: &Node) -> Result<(), EvalError> {
-        let fail = EvalError { at: node.at, error: EvalErrorKind::Cost };
+        let fail = EvalError { at: node.at, kind: EvalErrorKind::Cost };
         if self.scope.meter.charge_expression(cost) { Ok(()) } else { Err(fail) }
     }
 }
 
-/// When an expression reads data, each block of this many bytes costs one unit of the evaluation budget (see `Meter`).
+/// The bytes of operands that cost one meter unit.
 const COST_BYTES: usize = 64;

@@ -1,46 +1,66 @@
 //! Parses an expression and checks its types.
 //!
 //! ```text
-//! choice  = binary [ "?" choice ":" choice ]
+//! expr    = binary [ "?" expr ":" expr ]
 //! binary  = || , && , == != < <= > >= in , + - , * / %   (each level binds tighter than the one before)
-//! unary   = "!" unary | "-" unary | primary { "." method "(" choice ")" | "[" choice "]" }
-//! primary = number | text | true | false | null | ctx.NAME | event.NAME | state | now | id | actor
-//!         | size(choice) | has(choice) | "[" choice, … "]" | "(" choice ")"
+//! unary   = "!" unary | "-" unary | primary { "." method "(" expr ")" | "[" expr "]" }
+//! primary = number | string | true | false | null | ctx.NAME | event.NAME | state | now | id | actor
+//!         | size(expr) | has(expr) | "[" expr, … "]" | "(" expr ")"
 //! ```
 
-use crate::data::{Data, Type};
-use crate::expression::{BinaryOp, MAX_EXPRESSION_BYTES, MAX_EXPRESSION_DEPTH, Node, Operation};
-use crate::fields::Field;
-use crate::suggest::did_you_mean;
+use crate::expr::data::{Data, Type};
+use crate::expr::eval::{BinaryOp, MAX_EXPRESSION_BYTES, MAX_EXPRESSION_DEPTH, Node, Operation};
+use crate::field::{Field};
+use crate::suggest::{did_you_mean};
 
-/// The fields that an expression can use.
-#[derive(Copy, Clone)]
-pub(crate) struct Declarations<'a> {
-    pub(crate) context: &'a [Field],
-    /// The payload. `None` where there is no event, as in a timeout.
-    pub(crate) event: Option<&'a [Field]>,
+/// The fields that an expression can refer to.
+#[derive(Copy, Clone, Debug)]
+pub struct Declarations<'a> {
+    /// The fields of `ctx`.
+    pub context: &'a [Field],
+    /// The fields of `event`, or `None` where there is no event, as in a timeout.
+    pub event: Option<&'a [Field]>,
 }
 
-/// A syntax error or a type error in an expression, with its byte range.
-#[derive(Clone, PartialEq, Eq, Debug)]
-pub(crate) struct CompileError {
+/// A syntax or type error in an expression.
+#[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
+#[error("{what} at position {}", .start + 1)]
+pub struct CompileError {
     pub(crate) start: usize,
     pub(crate) end: usize,
     pub(crate) what: String,
     pub(crate) hint: Option<String>,
+    /// The valid names, if the error is an unknown name. The parser also runs in `apply`, so it leaves the search for a similar one to its caller.
+    pub(crate) candidates: Vec<String>,
+}
+
+impl CompileError {
+    pub(crate) fn new(span: std::ops::Range<usize>, what: String) -> CompileError {
+        CompileError { start: span.start, end: span.end, what, hint: None, candidates: Vec::new() }
+    }
+
+    /// Formats the error with a hint, such as a similar name. `text` is the expression that failed to parse.
+    pub fn describe(&self, text: &str) -> String {
+        let word = text.get(self.start..self.end).unwrap_or("");
+        match (did_you_mean(word, self.candidates.iter().map(String::as_str)), &self.hint) {
+            (Some(name), _) => format!("{self}; did you mean {name:?}?"),
+            (None, Some(hint)) => format!("{self}; {hint}"),
+            (None, None) => self.to_string(),
+        }
+    }
 }
 
 /// Parses an expression. Returns its operations and its type.
 pub(crate) fn parse(text: &str, names: Declarations<'_>) -> Result<(Node, Type), CompileError> {
-    let error = |what: &str| CompileError { start: 0, end: text.len(), what: what.to_owned(), hint: None };
     if text.len() > MAX_EXPRESSION_BYTES {
-        return Err(error("the expression has more than 4,096 bytes"));
+        let what = format!("expression is too long: {} bytes (limit {MAX_EXPRESSION_BYTES})", text.len());
+        return Err(CompileError::new(0..text.len(), what));
     }
     let mut parser = Parser { text, names, start: 0, end: 0, token: Token::End, nesting: 0 };
     parser.advance()?;
     let whole = parser.conditional()?;
     if parser.token != Token::End {
-        return Err(parser.unexpected("an operator or the end"));
+        return Err(parser.unexpected("an operator"));
     }
     Ok((whole.node, whole.kind))
 }
@@ -103,7 +123,7 @@ impl<'a> Parser<'a, '_> {
             self.nesting -= 1;
             return Ok(condition);
         }
-        self.require_type(&condition, Type::Bool, "the condition before `?`")?;
+        self.require_type(&condition, Type::Bool, "`? :`")?;
         let yes = self.conditional()?;
         self.expect(":")?;
         let no = self.conditional()?;
@@ -112,7 +132,7 @@ impl<'a> Parser<'a, '_> {
             None => {
                 return Err(self.error_at(
                     at,
-                    format!("`? :` chooses between {} and {}", yes.kind.name(), no.kind.name()),
+                    format!("the branches of `? :` have different types: {} and {}", yes.kind.name(), no.kind.name()),
                 ));
             }
         };
@@ -172,7 +192,7 @@ impl<'a> Parser<'a, '_> {
         };
         let Some(kind) = kind else {
             let what =
-                format!("this operator does not work with {} and {}", left.kind.name(), right.kind.name());
+                format!("cannot apply this operator to {} and {}", left.kind.name(), right.kind.name());
             return Err(self.error_at(at, what));
         };
         let depth = left.depth.max(right.depth);
@@ -207,7 +227,7 @@ impl<'a> Parser<'a, '_> {
                 self.expect("]")?;
                 value = self.binary_operation(at, BinaryOp::At, value, index)?;
             } else if self.eat(".")? {
-                let (at, method) = (self.start, self.ident("a method")?);
+                let (at, method) = (self.start, self.ident("a method name")?);
                 let operator = match method {
                     "startsWith" => BinaryOp::StartsWith,
                     "endsWith" => BinaryOp::EndsWith,
@@ -220,7 +240,7 @@ impl<'a> Parser<'a, '_> {
                     }
                     other => {
                         let known = ["startsWith", "endsWith", "contains", "size"];
-                        return Err(self.unknown(at, "method", other, known));
+                        return Err(Self::unknown(at, "method", other, &known));
                     }
                 };
                 self.expect("(")?;
@@ -248,14 +268,14 @@ impl<'a> Parser<'a, '_> {
             Token::Ident("id") => leaf(Type::String, Operation::Id),
             Token::Ident("actor") => leaf(Type::String, Operation::Actor),
             Token::Ident("ctx") => {
-                let (index, kind) = self.field(self.names.context, "the context")?;
+                let (index, kind) = self.field(self.names.context, "context", "context")?;
                 leaf(kind, Operation::Context(index))
             }
             Token::Ident("event") => {
                 let Some(payload) = self.names.event else {
                     return Err(self.error_at(at, "`event` is not available here".to_owned()));
                 };
-                let (index, kind) = self.field(payload, "the payload")?;
+                let (index, kind) = self.field(payload, "payload", "events.EVENT.payload")?;
                 leaf(kind, Operation::Event(index))
             }
             Token::Ident(function @ ("size" | "has")) => {
@@ -269,14 +289,14 @@ impl<'a> Parser<'a, '_> {
                     operand.node.what,
                     Operation::Context(_) | Operation::Event(_) | Operation::Actor
                 ) {
-                    return Err(self.error_at(at, "has() takes a field, as in has(ctx.owner)".to_owned()));
+                    return Err(self.error_at(at, "has() expects a field, such as has(ctx.owner)".to_owned()));
                 }
                 self.operation(at, Type::Bool, operand.depth, Operation::Has(Box::new(operand.node)))
             }
             Token::Ident(other) => {
                 let known =
                     ["ctx", "event", "state", "now", "id", "actor", "size", "has", "true", "false", "null"];
-                Err(self.unknown(at, "name", other, known))
+                Err(Self::unknown(at, "name", other, &known))
             }
             Token::Punct("(") => {
                 let inner = self.conditional()?;
@@ -284,11 +304,8 @@ impl<'a> Parser<'a, '_> {
                 Ok(inner)
             }
             Token::Punct("[") => self.list(at),
-            Token::Punct(_) | Token::End => {
-                let mut error = self.unexpected("a value");
-                (error.start, error.end) = (at, at + 1);
-                Err(error)
-            }
+            Token::Punct(punct) => Err(self.error_at(at, format!("expected a value, found `{punct}`"))),
+            Token::End => Err(self.error_at(at, "expected a value, found end of expression".to_owned())),
         }
     }
 
@@ -302,7 +319,7 @@ impl<'a> Parser<'a, '_> {
             let fits = item.kind.list().and_then(|list| kind.unify(list));
             let Some(fits) = fits else {
                 let what =
-                    format!("a list holds values of one type: bool, int or string, not {}", item.kind.name());
+                    format!("list items must be all booleans, all integers or all strings, found {}", item.kind.name());
                 return Err(self.error_at(item.node.at, what));
             };
             (kind, depth) = (fits, depth.max(item.depth));
@@ -313,37 +330,29 @@ impl<'a> Parser<'a, '_> {
 
     fn size(&self, at: usize, operand: Typed) -> Result<Typed, CompileError> {
         if operand.kind != Type::String && operand.kind.item().is_none() {
-            let what = format!("size() takes a string or a list, not {}", operand.kind.name());
+            let what = format!("size() expects a string or a list, found {}", operand.kind.name());
             return Err(self.error_at(at, what));
         }
         self.operation(at, Type::Int, operand.depth, Operation::Size(Box::new(operand.node)))
     }
 
-    fn field(&mut self, fields: &[Field], of: &str) -> Result<(usize, Type), CompileError> {
+    /// Parses `.NAME`. `scope` names the fields in messages, and `section` is where a definition declares them.
+    fn field(&mut self, fields: &[Field], scope: &str, section: &str) -> Result<(usize, Type), CompileError> {
         self.expect(".")?;
-        let (at, name) = (self.start, self.ident("the name of a field")?);
+        let (at, name) = (self.start, self.ident("a field name")?);
         match fields.iter().position(|field| field.name == name) {
             Some(index) => Ok((index, fields[index].kind)),
-            None => {
-                let what = format!("{of} has no field {name:?}");
-                let close = did_you_mean(name, fields.iter().map(|field| field.name.as_str()));
-                let hint = close.map_or_else(
-                    || {
-                        format!(
-                            "declare it under `{}`",
-                            if of == "the context" { "context" } else { "events.EVENT.payload" }
-                        )
-                    },
-                    |close| format!("did you mean {close:?}?"),
-                );
-                Err(CompileError { start: at, end: at + name.len(), what, hint: Some(hint) })
-            }
+            None => Err(CompileError {
+                hint: Some(format!("declare it under `{section}`")),
+                candidates: fields.iter().map(|field| field.name.clone()).collect(),
+                ..CompileError::new(at..at + name.len(), format!("unknown {scope} field {name:?}"))
+            }),
         }
     }
 
     fn operation(&self, at: usize, kind: Type, below: u32, what: Operation) -> Result<Typed, CompileError> {
         if below >= MAX_EXPRESSION_DEPTH {
-            return Err(self.error_at(at, format!("more than {MAX_EXPRESSION_DEPTH} nested operations")));
+            return Err(self.error_at(at, format!("expression is nested too deeply (limit {MAX_EXPRESSION_DEPTH} levels)")));
         }
         Ok(Typed { node: Node { at, what }, kind, depth: below + 1 })
     }
@@ -352,7 +361,7 @@ impl<'a> Parser<'a, '_> {
     fn descend(&mut self) -> Result<(), CompileError> {
         self.nesting += 1;
         if self.nesting > 2 * MAX_EXPRESSION_DEPTH {
-            return Err(self.error_at(self.start, "too many nested parentheses".to_owned()));
+            return Err(self.error_at(self.start, "expression is nested too deeply".to_owned()));
         }
         Ok(())
     }
@@ -361,7 +370,7 @@ impl<'a> Parser<'a, '_> {
         if operand.kind == kind {
             return Ok(());
         }
-        let what = format!("{what} needs {}, found {}", kind.name(), operand.kind.name());
+        let what = format!("{what} expects {}, found {}", kind.name(), operand.kind.name());
         Err(self.error_at(operand.node.at, what))
     }
 
@@ -396,7 +405,7 @@ impl<'a> Parser<'a, '_> {
                 let length = run(|c| c.is_ascii_alphanumeric() || c == '_');
                 let number = trimmed[..length]
                     .parse()
-                    .map_err(|_| self.error_at(self.start, "this is not a 64-bit integer".to_owned()))?;
+                    .map_err(|_| self.error_at(self.start, "invalid 64-bit integer".to_owned()))?;
                 (Token::Number(number), length)
             }
             Some(c) if c.is_ascii_alphabetic() || c == '_' => {
@@ -408,10 +417,10 @@ impl<'a> Parser<'a, '_> {
                 Some(punct) if *punct != "=" => (Token::Punct(punct), punct.len()),
                 Some(_) => {
                     let mut error = self.error_at(self.start, "`=` is not a comparison operator".to_owned());
-                    error.hint = Some("write `==`".to_owned());
+                    error.hint = Some("use `==`".to_owned());
                     return Err(error);
                 }
-                None => return Err(self.error_at(self.start, format!("unexpected {other:?}"))),
+                None => return Err(self.error_at(self.start, format!("unexpected character {other:?}"))),
             },
         };
         self.end = self.start + length;
@@ -430,49 +439,36 @@ impl<'a> Parser<'a, '_> {
                     Some((_, 't')) => '\t',
                     Some((_, c @ ('\\' | '\'' | '"'))) => c,
                     _ => {
-                        let what = "a backslash must be followed by n, t, a quote or a backslash";
+                        let what = "invalid escape sequence; use \\n, \\t, \\', \\\" or \\\\";
                         return Err(self.error_at(self.start + at, what.to_owned()));
                     }
                 }),
                 c => value.push(c),
             }
         }
-        Err(self.error_at(self.start, "the string has no closing quote".to_owned()))
+        Err(self.error_at(self.start, "unterminated string".to_owned()))
     }
 
     fn unexpected(&self, expected: &str) -> CompileError {
         let found = if self.token == Token::End {
-            "the end".to_owned()
+            "end of expression".to_owned()
         } else {
             format!("`{}`", &self.text[self.start..self.end])
         };
-        CompileError {
-            start: self.start,
-            end: self.end,
-            what: format!("expected {expected}, found {found}"),
-            hint: None,
-        }
+        CompileError::new(self.start..self.end, format!("expected {expected}, found {found}"))
     }
 
-    fn unknown<'k>(
-        &self,
-        at: usize,
-        what: &str,
-        name: &str,
-        known: impl IntoIterator<Item = &'k str> + Clone,
-    ) -> CompileError {
-        let close = did_you_mean(name, known.clone()).map(|close| format!("did you mean {close:?}?"));
-        let all = || {
-            let known = known.into_iter().collect::<Vec<_>>().join(", ");
-            format!("the known names are {known}; a string needs quotes, as in '{name}'")
-        };
-        let what = format!("unknown {what} {name:?}");
-        CompileError { start: at, end: at + name.len(), what, hint: Some(close.unwrap_or_else(all)) }
+    fn unknown(at: usize, what: &str, name: &str, known: &[&str]) -> CompileError {
+        CompileError {
+            hint: Some(format!("expected one of {}; to write a string, quote it: '{name}'", known.join(", "))),
+            candidates: known.iter().map(|name| (*name).to_owned()).collect(),
+            ..CompileError::new(at..at + name.len(), format!("unknown {what} {name:?}"))
+        }
     }
 
     /// An error that points to the single character at the byte offset `at`.
     fn error_at(&self, at: usize, what: String) -> CompileError {
         let end = self.text[at..].chars().next().map_or(at, |c| at + c.len_utf8());
-        CompileError { start: at, end, what, hint: None }
+        CompileError::new(at..end, what)
     }
 }

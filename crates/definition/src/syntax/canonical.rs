@@ -6,13 +6,7 @@
 
 use std::fmt::Write as _;
 
-use crate::hash::Hash;
-use crate::value::{Member, Value};
-
-/// The SHA-256 of a text.
-pub(crate) fn hash_of(text: &str) -> Hash {
-    Hash::of(&[text.as_bytes()])
-}
+use crate::syntax::tree::{Member, Value};
 
 /// The canonical text of a value.
 pub(crate) fn canonical(value: &Value) -> String {

@@ -3,9 +3,9 @@
 /// The file format of a definition.
 #[derive(Copy, Clone, PartialEq, Eq, Debug)]
 pub enum Format {
-    /// The definition is written in TOML.
+    /// TOML.
     Toml,
-    /// The definition is written in JSON.
+    /// JSON as in RFC 8259: no comments, trailing commas or duplicate keys.
     Json,
 }
 

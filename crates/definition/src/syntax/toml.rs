@@ -1,10 +1,10 @@
 //! Parses TOML into a tree with source positions. The `toml` crate reports every syntax error and every duplicate key.
 
-use toml::Spanned;
 use toml::de::{DeTable, DeValue};
+use toml::{Spanned};
 
 use crate::diagnostic::{Report, Span};
-use crate::value::{Item, KeyPath, MAX_DEPTH, Member, Value};
+use crate::syntax::tree::{Item, KeyPath, MAX_DEPTH, Member, Value};
 
 /// Parses a TOML document. Returns `None` after a syntax error, because validating a partial tree would report misleading errors.
 /// A duplicate key is reported as an error, but the tree is still returned.
@@ -66,7 +66,7 @@ impl Reader<'_> {
             },
             DeValue::Float(_) => self.no_integer(span),
             DeValue::Datetime(_) => {
-                self.report.error(span, "", "JSON has no dates", Some("write it as a string".to_owned()));
+                self.report.error(span, "", "dates and times are not supported", Some("use a string instead".to_owned()));
                 Value::Invalid
             }
             DeValue::Array(items) if depth > MAX_DEPTH => {
@@ -89,8 +89,8 @@ impl Reader<'_> {
     }
 
     fn no_integer(&mut self, span: Span) -> Value {
-        let hint = Some("write other numbers as strings".to_owned());
-        self.report.error(span, &self.key_path.to_string(), "this number is not a 64-bit integer", hint);
+        let hint = Some("use a string for other numbers".to_owned());
+        self.report.error(span, &self.key_path.to_string(), "numbers must be 64-bit integers", hint);
         Value::Invalid
     }
 
@@ -98,7 +98,7 @@ impl Reader<'_> {
         self.report.error(
             span,
             &self.key_path.to_string(),
-            format!("nested more than {MAX_DEPTH} deep"),
+            format!("nesting is too deep (limit {MAX_DEPTH} levels)"),
             None,
         );
     }

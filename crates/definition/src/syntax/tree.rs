@@ -1,8 +1,8 @@
 //! The syntax tree for both TOML and JSON. Every key and value has its source position, so one validator can report errors for both formats.
 
-use crate::diagnostic::Span;
-use crate::format::Format;
-use crate::wording::join;
+use crate::check::wording::{join};
+use crate::diagnostic::{Span};
+use crate::syntax::format::{Format};
 
 /// The maximum nesting of arrays and objects.
 pub(crate) const MAX_DEPTH: usize = 64;
@@ -47,7 +47,7 @@ impl Value {
             Value::String(_) => "a string",
             Value::Array(_) => "an array",
             Value::Object(_) => object_kind(format),
-            Value::Invalid => "a faulty value",
+            Value::Invalid => "an invalid value",
         }
     }
 

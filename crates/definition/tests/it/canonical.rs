@@ -1,9 +1,11 @@
 //! The canonical form: equal definitions have the same text and the same hash.
 
 use proptest::prelude::*;
-use quorate_machine::{Definition, Format, parse};
+use quorate_definition::{Definition, Format, parse};
 
-use crate::support::definition;
+fn definition(toml: &str) -> std::sync::Arc<Definition> {
+    parse(toml, Format::Toml).definition.unwrap()
+}
 
 #[test]
 fn keys_are_sorted_and_shorthands_are_written_out() {

@@ -1,10 +1,10 @@
 //! Tests of the diagrams of machines.
 
-use quorate_machine::diagram::{Counts, mermaid, svg};
-use quorate_machine::parse;
+use quorate_definition::diagram::{Counts, mermaid, svg};
+use quorate_definition::parse;
 
 fn picture(text: &str) -> String {
-    let definition = parse(text, quorate_machine::Format::Toml).definition.unwrap();
+    let definition = parse(text, quorate_definition::Format::Toml).definition.unwrap();
     svg(&definition, &Counts::from([("Paid".to_owned(), 12)]))
 }
 
@@ -38,9 +38,9 @@ fn many_arrows_are_shown_as_a_table() {
 
 /// Regression test: a `#` was escaped twice, and became `#35#59;`.
 #[test]
-fn letters_with_a_meaning_in_mermaid_are_escaped_once() {
+fn mermaid_metacharacters_are_escaped_once() {
     let text = "format = 1\nmachine = \"order\"\nversion = 1\ninitial = \"New\"\n[context]\nname = { type = \"string\", default = \"\" }\n[states.New]\non.pay = { target = \"Paid\", guard = \"ctx.name == '#1;'\" }\n[states.Paid]\ntype = \"final\"\n";
-    let definition = parse(text, quorate_machine::Format::Toml).definition.unwrap();
+    let definition = parse(text, quorate_definition::Format::Toml).definition.unwrap();
     let drawn = mermaid(&definition, &Counts::new());
     assert!(drawn.contains("pay if ctx.name == '#35;1#59;'"), "{drawn}");
 }

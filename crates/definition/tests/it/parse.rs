@@ -1,27 +1,22 @@
 //! The errors and warnings of definitions in TOML and in JSON, with their positions.
 
 use proptest::prelude::*;
-use quorate_machine::{Format, parse, parse_bytes};
+use quorate_definition::{Format, parse, parse_bytes};
 
-/// Checks a definition and compares the rendered errors and warnings.
-pub(crate) fn check(format: Format, source: &str, expected: &str) {
+/// Parses a definition, and renders its errors and warnings.
+pub(crate) fn render(format: Format, source: &str) -> String {
     let file = match format {
         Format::Toml => "m.toml",
         Format::Json => "m.json",
     };
     let checked = parse(source, format);
-    assert_eq!(
-        checked.definition.is_none(),
-        !checked.errors.is_empty(),
-        "a definition exactly without errors"
-    );
-    let summary = checked.errors.iter().chain(&checked.warnings).map(|one| one.render(file, source));
-    let summary = summary.collect::<Vec<_>>().join("\n");
-    assert!(summary == expected, "--- told\n{summary}\n--- expected\n{expected}");
+    assert_eq!(checked.definition.is_none(), !checked.errors.is_empty());
+    let rendered = checked.errors.iter().chain(&checked.warnings).map(|one| one.render(file, source));
+    rendered.collect::<Vec<_>>().join("\n")
 }
 
 #[test]
-fn every_fault_of_a_toml_definition_is_told_at_once_with_a_caret() {
+fn reports_all_toml_errors() {
     let source = r##"machine = "my job"
 version = 0
 initial = "Int"
@@ -49,136 +44,11 @@ tags = ["a", "a", 3]
 type = "final"
 on.reset = "Init"
 "##;
-    check(
-        Format::Toml,
-        source,
-        r##"error: `format` is missing
- --> m.toml:1:1
-  |
-1 | machine = "my job"
-  | ^ format
-  = help: write `format = 1` at the top
-
-error: a name contains ' ': only ASCII letters, digits, `_` and `-` are allowed
- --> m.toml:1:11
-  |
-1 | machine = "my job"
-  |           ^^^^^^^^ machine
-
-error: invalid version 0
- --> m.toml:2:11
-  |
-2 | version = 0
-  |           ^ version
-  = help: versions start at 1 and rise
-
-error: `initial` names the unknown state "Int"
- --> m.toml:3:11
-  |
-3 | initial = "Int"
-  |           ^^^^^ initial
-  = help: did you mean "Init"?
-
-error: unknown key "colour"
- --> m.toml:4:1
-  |
-4 | colour = "red"
-  | ^^^^^^ colour
-  = help: a machine has `format`, `machine`, `version`, `initial`, `description`, `tags`, `meta`, `context`, `events`, `on`, `states`, `migrate`
-
-error: expected a table, found an integer
- --> m.toml:7:11
-  |
-7 | attempt = 1
-  |           ^ context.attempt
-
-error: unknown target "Runing"
-  --> m.toml:10:23
-   |
-10 | on.start = { target = "Runing", guard = "x" }
-   |                       ^^^^^^^^ states.Init.on.start.target
-   = help: did you mean "Running"?
-
-error: unknown name "x"
-  --> m.toml:10:42
-   |
-10 | on.start = { target = "Runing", guard = "x" }
-   |                                          ^ states.Init.on.start.guard
-   = help: the known names are ctx, event, state, now, id, actor, size, has, true, false, null; a string needs quotes, as in 'x'
-
-error: relative and `#id` targets such as "#id" are not supported by this version
-  --> m.toml:11:11
-   |
-11 | on.skip = "#id"
-   |           ^^^^^ states.Init.on.skip
-   = help: write the state's name
-
-error: the wildcard `*` is not supported by this version
-  --> m.toml:12:4
-   |
-12 | on."*" = "Done"
-   |    ^^^ states.Init.on."*"
-   = help: name the events one by one
-
-error: `entry` is not supported by this version
-  --> m.toml:15:1
-   |
-15 | entry = []
-   | ^^^^^ states.Running.entry
-   = help: remove it, or keep it under `meta`, where any content is allowed
-
-error: this transition is never taken
-  --> m.toml:16:33
-   |
-16 | on.stop = [{ target = "Done" }, { target = "Init" }]
-   |                                 ^^^^^^^^^^^^^^^^^^^ states.Running.on.stop[1]
-   = help: give the one before it a `guard` or `roles`
-
-error: a transition without `target`
-  --> m.toml:18:4
-   |
-18 | on.next = { targte = "Done" }
-   |    ^^^^ states.Running.on.next
-   = help: write the state that it goes to
-
-error: unknown key "targte"
-  --> m.toml:18:13
-   |
-18 | on.next = { targte = "Done" }
-   |             ^^^^^^ states.Running.on.next.targte
-   = help: did you mean "target"?
-
-error: unknown type "finale"
-  --> m.toml:21:8
-   |
-21 | type = "finale"
-   |        ^^^^^^^^ states.Done.type
-   = help: did you mean "final"?
-
-error: duplicate tag "a"
-  --> m.toml:22:14
-   |
-22 | tags = ["a", "a", 3]
-   |              ^^^ states.Done.tags[1]
-
-error: expected a string, found an integer
-  --> m.toml:22:19
-   |
-22 | tags = ["a", "a", 3]
-   |                   ^ states.Done.tags[2]
-
-error: a final state handles no events
-  --> m.toml:26:1
-   |
-26 | on.reset = "Init"
-   | ^^ states.End.on
-   = help: remove `on`, or remove `type` if the state is not final
-"##,
-    );
+    insta::assert_snapshot!(render(Format::Toml, source));
 }
 
 #[test]
-fn every_fault_of_a_json_definition_is_told_at_once_with_a_caret() {
+fn reports_all_json_errors() {
     let source = r#"{
   "format": 1.5, "machine": "job", "version": 1,
   "id": "job", "initial": "Init",
@@ -189,159 +59,18 @@ fn every_fault_of_a_json_definition_is_told_at_once_with_a_caret() {
     "Bad Name": null
   }
 }"#;
-    check(
-        Format::Json,
-        source,
-        r#"error: this number is not a 64-bit integer
- --> m.json:2:13
-  |
-2 |   "format": 1.5, "machine": "job", "version": 1,
-  |             ^^^ format
-  = help: write other numbers as strings
-
-error: unknown key "id"
- --> m.json:3:3
-  |
-3 |   "id": "job", "initial": "Init",
-  |   ^^^^ id
-  = help: did you mean "machine"?
-
-error: duplicate key "start"
- --> m.json:5:41
-  |
-5 |     "Init": {"on": {"start": "Running", "start": "Init"}},
-  |                                         ^^^^^^^ states.Init.on.start
-
-error: unknown name "x"
- --> m.json:6:61
-  |
-6 |     "Running": {"on": {"stop": {"target": "Init", "guard": "x"}}, "after": {}},
-  |                                                             ^ states.Running.on.stop.guard
-  = help: the known names are ctx, event, state, now, id, actor, size, has, true, false, null; a string needs quotes, as in 'x'
-
-error: `after` is not supported by this version
- --> m.json:6:67
-  |
-6 |     "Running": {"on": {"stop": {"target": "Init", "guard": "x"}}, "after": {}},
-  |                                                                   ^^^^^^^ states.Running.after
-  = help: remove it, or keep it under `meta`, where any content is allowed
-
-error: a state cannot have the name `ignore`
- --> m.json:7:5
-  |
-7 |     "ignore": {},
-  |     ^^^^^^^^ states.ignore
-  = help: `ignore` stands for an ignored event
-
-error: a name contains ' ': only ASCII letters, digits, `_` and `-` are allowed
- --> m.json:8:5
-  |
-8 |     "Bad Name": null
-  |     ^^^^^^^^^^ states."Bad Name"
-
-error: expected an object, found null
- --> m.json:8:17
-  |
-8 |     "Bad Name": null
-  |                 ^^^^ states."Bad Name"
-"#,
-    );
+    insta::assert_snapshot!(render(Format::Json, source));
 }
 
 #[test]
-fn what_is_missing_is_told_with_what_to_write() {
-    check(
-        Format::Toml,
-        "",
-        r#"error: `format` is missing
- --> m.toml:1:1
-  |
-1 |
-  | ^ format
-  = help: write `format = 1` at the top
-
-error: `machine` is missing
- --> m.toml:1:1
-  |
-1 |
-  | ^ machine
-  = help: write `machine = "job"`: the machine's name
-
-error: `version` is missing
- --> m.toml:1:1
-  |
-1 |
-  | ^ version
-  = help: write `version = 1`, and raise it with every change
-
-error: the machine has no states
- --> m.toml:1:1
-  |
-1 |
-  | ^ states
-  = help: write at least one, as in [states.Init]
-
-error: `initial` is missing
- --> m.toml:1:1
-  |
-1 |
-  | ^ initial
-  = help: write `initial = "Init"`: the state of new instances
-"#,
-    );
-    check(
-        Format::Json,
-        "{\"states\": {}}",
-        r#"error: `format` is missing
- --> m.json:1:1
-  |
-1 | {"states": {}}
-  | ^ format
-  = help: write `"format": 1` at the top
-
-error: `machine` is missing
- --> m.json:1:1
-  |
-1 | {"states": {}}
-  | ^ machine
-  = help: write `"machine": "job"`: the machine's name
-
-error: `version` is missing
- --> m.json:1:1
-  |
-1 | {"states": {}}
-  | ^ version
-  = help: write `"version": 1`, and raise it with every change
-
-error: `initial` is missing
- --> m.json:1:1
-  |
-1 | {"states": {}}
-  | ^ initial
-  = help: write `"initial": "Init"`: the state of new instances
-
-error: the machine has no states
- --> m.json:1:2
-  |
-1 | {"states": {}}
-  |  ^^^^^^^^ states
-  = help: write at least one, as in "states": {"Init": {}}
-"#,
-    );
-    check(
-        Format::Json,
-        "[]",
-        r#"error: expected an object, found an array
- --> m.json:1:1
-  |
-1 | []
-  | ^^
-"#,
-    );
+fn reports_missing_keys() {
+    insta::assert_snapshot!(render(Format::Toml, ""));
+    insta::assert_snapshot!(render(Format::Json, "{\"states\": {}}"));
+    insta::assert_snapshot!(render(Format::Json, "[]"));
 }
 
 #[test]
-fn what_is_suspicious_is_a_warning_and_strict_makes_it_a_fault() {
+fn strict_turns_warnings_into_errors() {
     let source = r#"format = 1
 machine = "job"
 version = 1
@@ -357,99 +86,22 @@ on.noise = "ignore"
 [states.Lost]
 on.back = "Init"
 "#;
-    check(
-        Format::Toml,
-        source,
-        r#"warning: an integer beyond 2^53 is rounded by many readers of JSON
- --> m.toml:5:14
-  |
-5 | meta.large = 9007199254740993
-  |              ^^^^^^^^^^^^^^^^ meta.large
-  = help: write it as a string
-
-warning: no event leads out of state "End", and it is not final
-  --> m.toml:11:9
-   |
-11 | [states.End]
-   |         ^^^ states.End
-   = help: write `type = "final"` if it is a final state
-
-warning: no path leads from "Init" to state "Lost"
-  --> m.toml:13:9
-   |
-13 | [states.Lost]
-   |         ^^^^ states.Lost
-"#,
-    );
+    insta::assert_snapshot!(render(Format::Toml, source));
     let strict = parse(source, Format::Toml).strict();
     assert_eq!((strict.definition, strict.errors.len(), strict.warnings.len()), (None, 3, 0));
 }
 
 #[test]
-fn syntax_errors_are_told_with_their_place() {
-    check(
-        Format::Toml,
-        "a = \nb = 1\nb = 2\n",
-        r#"error: string values must be quoted, expected literal string
- --> m.toml:1:5
-  |
-1 | a =
-  |     ^
-
-error: duplicate key `b`
- --> m.toml:3:1
-  |
-3 | b = 2
-  | ^
-"#,
-    );
-    check(
-        Format::Json,
-        "{\"a\": [1, 2,]}",
-        r#"error: expected a value, found ']'
- --> m.json:1:13
-  |
-1 | {"a": [1, 2,]}
-  |             ^ a
-  = help: JSON allows no comma after the last item
-"#,
-    );
-    check(
-        Format::Json,
-        "{\"a\": 1,}",
-        r#"error: expected a key in double quotes, found '}'
- --> m.json:1:9
-  |
-1 | {"a": 1,}
-  |         ^
-  = help: JSON allows no comma after the last item
-"#,
-    );
-    check(
-        Format::Json,
-        "{ // why\n}",
-        r#"error: expected a key in double quotes, found '/'
- --> m.json:1:3
-  |
-1 | { // why
-  |   ^
-  = help: JSON has no comments: write the definition in TOML, or use `description` or `meta`
-"#,
-    );
-    check(
-        Format::Json,
-        "{\"a\": \"\\ud800\"}",
-        r#"error: an incomplete surrogate pair in a string
- --> m.json:1:8
-  |
-1 | {"a": "\ud800"}
-  |        ^^^^^^ a
-"#,
-    );
+fn reports_syntax_errors() {
+    insta::assert_snapshot!(render(Format::Toml, "a = \nb = 1\nb = 2\n"));
+    insta::assert_snapshot!(render(Format::Json, "{\"a\": [1, 2,]}"));
+    insta::assert_snapshot!(render(Format::Json, "{\"a\": 1,}"));
+    insta::assert_snapshot!(render(Format::Json, "{ // why\n}"));
+    insta::assert_snapshot!(render(Format::Json, "{\"a\": \"\\ud800\"}"));
 }
 
 #[test]
-fn every_key_of_the_format_that_this_version_lacks_is_refused_by_name() {
+fn unsupported_keys_are_named() {
     let machine = ["guards", "invariants", "retain", "limit", "roles", "bind"];
     let state = ["entry", "exit", "after", "always", "states", "invoke"];
     let transition = ["limit", "actions", "emit"];
@@ -464,17 +116,17 @@ fn every_key_of_the_format_that_this_version_lacks_is_refused_by_name() {
             );
             let checked = parse(&source, Format::Toml);
             let messages: Vec<_> = checked.errors.iter().map(|error| error.message.as_str()).collect();
-            assert_eq!(messages, [format!("`{key}` is not supported by this version")], "{source}");
+            assert_eq!(messages, [format!("unsupported key `{key}`")], "{source}");
         }
     }
 }
 
 #[test]
-fn text_that_is_not_utf_8_is_one_fault_at_its_place() {
+fn invalid_utf_8_is_located() {
     let checked = parse_bytes(b"format = 1\nmachine = \"\xff\"", Format::Toml);
     let summary: Vec<_> =
         checked.errors.iter().map(|error| (error.message.as_str(), error.line, error.column)).collect();
-    assert_eq!(summary, [("the text is not UTF-8", 2, 12)]);
+    assert_eq!(summary, [("invalid UTF-8", 2, 12)]);
     assert!(parse_bytes(b"", Format::Json).definition.is_none());
 }
 
@@ -499,10 +151,25 @@ fn an_array_of_one_transition_means_the_transition() {
     );
 }
 
+#[test]
+fn meta_cannot_use_keys_that_serde_json_reserves() {
+    let source = JSON.replace(r#"{"b":"#, r#"{"$serde_json::private::RawValue":"#);
+    let errors = parse(&source, Format::Json).errors;
+    let messages: Vec<_> = errors.iter().map(|error| error.message.as_str()).collect();
+    assert_eq!(messages, [r#"reserved key "$serde_json::private::RawValue""#]);
+}
+
+/// Regression test: the error named the token after the offending one.
+#[test]
+fn expression_errors_name_the_offending_token() {
+    let source = TOML.replace(r#"target = "Done","#, r#"target = "Done", guard = "1 < * 2","#);
+    assert_eq!(parse(&source, Format::Toml).errors[0].message, "expected a value, found `*`");
+}
+
 proptest! {
     /// Parsing a randomly edited machine definition never panics. The position of every reported error or warning is inside the edited text.
     #[test]
-    fn a_damaged_source_is_answered(
+    fn mutated_sources_never_panic(
         json in any::<bool>(),
         edits in prop::collection::vec((any::<prop::sample::Index>(), 0..3usize, any::<prop::sample::Index>()), 1..6),
     ) {

@@ -1,8 +1,8 @@
 //! Tests of the parser with machine definitions that are very large, are deeply nested, or have very many errors.
 
-use quorate_machine::{Format, MAX_SOURCE_BYTES, parse};
+use quorate_definition::{Format, MAX_SOURCE_BYTES, parse};
 
-use crate::parse::check;
+use crate::parse::render;
 
 #[test]
 fn a_definition_at_each_limit_is_accepted_and_one_beyond_it_is_refused() {
@@ -44,15 +44,15 @@ fn a_definition_at_each_limit_is_accepted_and_one_beyond_it_is_refused() {
 }
 
 #[test]
-fn a_thousand_faults_are_counted_and_a_hundred_are_told() {
+fn at_most_100_errors_are_reported() {
     let keys: String = (0..1_000).map(|key| format!("key{key} = 1\n")).collect();
     let errors = parse(&keys, Format::Toml).errors;
     assert_eq!(errors.len(), 101);
-    assert_eq!(errors.last().unwrap().message, "and 905 more, not shown");
+    assert_eq!(errors.last().unwrap().message, "905 more not shown");
 }
 
 #[test]
-fn a_source_as_deep_as_it_is_long_is_a_fault_and_not_a_crash() {
+fn deep_nesting_does_not_overflow_the_stack() {
     for (format, source) in [
         (Format::Toml, format!("a{} = 1", ".a".repeat(500_000))),
         (Format::Toml, format!("[a{}]", ".a".repeat(500_000))),
@@ -66,26 +66,17 @@ fn a_source_as_deep_as_it_is_long_is_a_fault_and_not_a_crash() {
 }
 
 #[test]
-fn a_long_line_is_cut_around_the_fault_and_control_characters_are_not_shown() {
+fn long_lines_are_cut_and_sanitized() {
     let states: String =
         (0..100).map(|state| format!("\"s{state}\": {{\"on\": {{\"go\": \"s0\"}}}}, ")).collect();
     let source = format!(
         "{{\"format\": 1, \"machine\": \"m\", \"version\": 1, \"initial\": \"s0\", \"states\": {{{states}\"\u{9b}end\": {{}}}}}}"
     );
-    check(
-        Format::Json,
-        &source,
-        r#"error: a name contains '\u{9b}': only ASCII letters, digits, `_` and `-` are allowed
- --> m.json:1:2963
-  |
-1 | {"on": {"go": "s0"}}, "s98": {"on": {"go": "s0"}}, "s99": {"on": {"go": "s0"}}, "�end": {}}}
-  |                                                                                 ^^^^^^ states."\u{9b}end"
-"#,
-    );
+    insta::assert_snapshot!(render(Format::Json, &source));
 }
 
 #[test]
-fn many_wrong_names_among_many_right_ones_are_answered_in_time() {
+fn suggestions_stop_after_100_errors() {
     // The definition has 16,000 transitions whose target state does not exist. A "did you mean" search through all 1,000 states for each transition
     // would take minutes.
     let states: String = (0..1_000)

@@ -1,14 +1,14 @@
 //! The `where` expression that filters instances in a list query or a `Take` command. It is parsed once for each version of the machine.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap};
 
-use crate::data::{Data, Type};
-use crate::definition::Definition;
-use crate::expression::{Expression, Scope};
-use crate::instance::Instance;
-use crate::machine::Machine;
-use crate::meter::{ITEMS_PER_UNIT, LOOKUP_COST, Meter, SUGGESTION_COST};
-use crate::parse_expression::Declarations;
+use quorate_definition::expr::{CompileError, Data, Expression, Scope};
+use quorate_definition::meter::{FIELD_COST, ITEMS_PER_UNIT, Meter};
+use quorate_definition::{Definition};
+
+use crate::apply::cost::{LOOKUP_COST};
+use crate::store::instance::{Instance};
+use crate::store::machine::{Machine};
 
 /// A filter expression for instances: its text, and a cache of its parsed form for each version of the machine.
 pub(crate) struct Condition<'a> {
@@ -20,15 +20,12 @@ pub(crate) struct Condition<'a> {
 
 impl<'a> Condition<'a> {
     /// Parses a condition. It must be valid for the newest version of the machine, or for an older version that still has instances.
-    ///
-    /// # Errors
-    /// A message with the error and its position in the text.
     pub(crate) fn new(
         text: Option<&'a str>,
         machine: &Machine,
         now_ms: u64,
         meter: &Meter,
-    ) -> Result<Condition<'a>, String> {
+    ) -> Result<Condition<'a>, CompileError> {
         let mut versions = BTreeMap::new();
         if let Some(text) = text {
             let latest = machine.latest();
@@ -67,20 +64,13 @@ impl<'a> Condition<'a> {
             now_ms: self.now_ms,
             meter,
         };
-        found.as_ref().is_some_and(|condition| condition.value(&scope) == Ok(Data::Bool(true)))
+        found.as_ref().is_some_and(|condition| condition.eval(&scope) == Ok(Data::Bool(true)))
     }
 }
 
-fn read(text: &str, definition: &Definition, meter: &Meter) -> Result<Expression, String> {
+fn read(text: &str, definition: &Definition, meter: &Meter) -> Result<Expression, CompileError> {
     meter.charge(LOOKUP_COST + text.len());
-    let names = Declarations { context: definition.context(), event: None };
-    let condition = Expression::read(text, names).map_err(|error| {
-        meter.charge(SUGGESTION_COST * definition.context().len());
-        let hint = error.hint.map(|hint| format!("; {hint}")).unwrap_or_default();
-        format!("{}, at character {}{hint}", error.what, error.start + 1)
-    })?;
-    if condition.kind != Type::Bool {
-        return Err(format!("the condition is {}, not true or false", condition.kind.name()));
-    }
-    Ok(condition)
+    // An error carries a copy of the field names.
+    Expression::parse_filter(text, definition.context())
+        .inspect_err(|_| meter.charge(FIELD_COST * definition.context().len()))
 }

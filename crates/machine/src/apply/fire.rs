@@ -1,25 +1,20 @@
-//! The effect of one proposal, or of a timeout, on one instance, as a pure function.
+//! Decides what a proposal or a timeout does to one instance, without changing anything.
 
-use quorate_api::outcome::RejectionCode;
-use quorate_api::proposal::Expect;
-use quorate_replica::state_machine::Context;
+use quorate_api::outcome::{RejectionCode};
+use quorate_api::proposal::{Expect};
+use quorate_definition::expr::{Data, Scope};
+use quorate_definition::field::{check_size};
+use quorate_definition::meter::{COPY_BYTES_PER_UNIT, ITEMS_PER_UNIT, JSON_BYTES_PER_UNIT, Meter};
+use quorate_definition::{Definition, Handler, MAX_TIMEOUT_MS, StateId, TimeoutDuration, Transition, field};
+use quorate_replica::state_machine::{Context};
 
-use crate::agenda::Indexes;
-use crate::command::Trigger;
-use crate::data::Data;
-use crate::definition::{Definition, Handler, StateId, Transition};
-use crate::draft::TimeoutDuration;
-use crate::expression::Scope;
-use crate::fields::{self, check_size};
-use crate::instance::{Deadline, Instance, StateChange};
-use crate::machine::Machine;
-use crate::meter::{
-    COPY_BYTES_PER_UNIT, ITEMS_PER_UNIT, JSON_BYTES_PER_UNIT, LOOKUP_COST, Meter, TRANSITION_COST,
-};
-use crate::payload::Payload;
-use crate::reason::{FieldSource, Reason};
-use crate::suggest::did_you_mean;
-use crate::transitions::MAX_TIMEOUT_MS;
+use crate::apply::cost::{LOOKUP_COST, TRANSITION_COST};
+use crate::apply::payload::{Payload};
+use crate::command::reason::{FieldSource, Reason};
+use crate::command::{Trigger};
+use crate::store::indexes::{Indexes};
+use crate::store::instance::{Deadline, Instance, StateChange};
+use crate::store::machine::{Machine};
 
 /// The inputs for deciding a proposal: the instance, the caller and the time.
 #[derive(Copy, Clone, Debug)]
@@ -37,7 +32,7 @@ pub struct EvalContext<'a> {
     pub(crate) occupancy: Option<Occupancy<'a>>,
 }
 
-/// Access to all instances of a machine, to check a state's limit on its number of instances.
+/// The instance counts needed to check a `limit`.
 #[derive(Copy, Clone, Debug)]
 pub(crate) struct Occupancy<'a> {
     pub(crate) machine: &'a Machine,
@@ -60,14 +55,14 @@ impl<'a> EvalContext<'a> {
         EvalContext { id, state, revision, context: values, actor, roles, now_ms, meter, occupancy }
     }
 
-    /// Creates a minimal `EvalContext`: an instance with the given state and revision, and with an empty id and context.
+    /// Returns the context of an instance with no id and no fields, at time 0, for a caller that has every role.
     pub fn at(state: StateId, revision: u64, meter: &'a Meter) -> EvalContext<'a> {
         let (id, context, actor, roles) = ("", &[][..], None, None);
         EvalContext { id, state, revision, context, actor, roles, now_ms: 0, meter, occupancy: None }
     }
 }
 
-/// The effect of a proposal on an instance.
+/// What a proposal does to an instance.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Decision {
     /// The instance makes a transition.
@@ -127,8 +122,7 @@ fn fire_event(
 ) -> Result<Decision, Reason> {
     let state = || definition.state_name(eval.state).to_owned();
     let Some(event) = definition.event(name) else {
-        let close = did_you_mean(name, definition.events().take(MAX_SUGGESTIONS_FROM)).map(str::to_owned);
-        return Err(Reason::UnknownEvent { event: name.to_owned(), close });
+        return Err(Reason::UnknownEvent { event: name.to_owned() });
     };
     match definition.handler(eval.state, event) {
         Some(Handler::Transitions(all)) => {
@@ -149,7 +143,7 @@ fn fire_to(
     name: &str,
     data: &Payload<'_>,
 ) -> Result<Decision, Reason> {
-    let to = definition.state(name).ok_or_else(|| unknown_state(definition, name))?;
+    let to = definition.state(name).ok_or_else(|| Reason::UnknownState { to: name.to_owned() })?;
     let mut failure = None;
     eval.meter.charge(definition.event_count() / 4);
     for (event, handler) in definition.handlers(eval.state) {
@@ -184,21 +178,13 @@ fn fire_to(
 
 /// Sets the state even if no transition leads there. The context is unchanged, and the state's limit is not checked.
 fn force(definition: &Definition, eval: &EvalContext<'_>, name: &str) -> Result<Decision, Reason> {
-    let to = definition.state(name).ok_or_else(|| unknown_state(definition, name))?;
+    let to = definition.state(name).ok_or_else(|| Reason::UnknownState { to: name.to_owned() })?;
     let deadline_ms = deadline_or_now(definition, &EvalContext { state: to, ..*eval });
     let change = StateChange { to, context: None, deadline: Deadline::New(deadline_ms) };
     Ok(Decision::Transition { event: None, change })
 }
 
-/// The rejection for an unknown state name, with a "did you mean" suggestion.
-pub(crate) fn unknown_state(definition: &Definition, name: &str) -> Reason {
-    let names = definition.states().map(|state| definition.state_name(state));
-    let close = did_you_mean(name, names.take(MAX_SUGGESTIONS_FROM)).map(str::to_owned);
-    Reason::UnknownState { to: name.to_owned(), close }
-}
-
-/// Chooses the first permitted transition. A transition is permitted if the caller has a required role, the guard is true, and the target state has
-/// room for the instance. If no transition is permitted, returns why the first transition was refused.
+/// Picks the first transition whose roles, guard and target state limit permit it. If there is none, returns why the first one failed.
 fn choose<'a>(
     definition: &Definition,
     eval: &EvalContext<'_>,
@@ -228,8 +214,7 @@ fn choose<'a>(
     Err(failure.expect("an event has at least one transition"))
 }
 
-/// Runs the checks of a proposal that do not depend on the instance.
-/// Returns a rejection if the payload is invalid, or if the caller's roles permit none of the transitions.
+/// Returns the reason if the payload is invalid or the caller lacks the roles of every transition. Neither depends on the instance.
 pub(crate) fn check_static(
     definition: &Definition,
     event: u16,
@@ -254,7 +239,7 @@ fn lacks_role(
     let has_role = |roles: &[String]| transition.roles.iter().any(|role| roles.contains(role));
     let is_permitted = transition.roles.is_empty() || roles.is_none_or(has_role);
     let event = || definition.event_name(event).to_owned();
-    (!is_permitted).then(|| Reason::MissingRole { event: event(), roles: transition.roles.join(", ") })
+    (!is_permitted).then(|| Reason::MissingRole { event: event(), roles: transition.roles.clone() })
 }
 
 fn scope<'a>(definition: &'a Definition, eval: &EvalContext<'a>, event: &'a [Data]) -> Scope<'a> {
@@ -270,23 +255,23 @@ fn permit(
     transition: &Transition,
 ) -> Result<(), Reason> {
     // A refusal copies the names of the roles or the text of the guard.
-    let guard_bytes = transition.guard.as_ref().map_or(0, |guard| guard.text.len());
+    let guard_bytes = transition.guard.as_ref().map_or(0, |guard| guard.text().len());
     eval.meter.charge(TRANSITION_COST + transition.roles.len() + guard_bytes / COPY_BYTES_PER_UNIT);
     if let Some(reason) = lacks_role(definition, event, transition, eval.roles) {
         return Err(reason);
     }
     let Some(guard) = &transition.guard else { return Ok(()) };
-    match guard.value(scope) {
+    match guard.eval(scope) {
         Ok(Data::Bool(true)) => Ok(()),
         Ok(_) => {
             let event = definition.event_name(event).to_owned();
-            Err(Reason::GuardFalse { event, guard: guard.text.to_string() })
+            Err(Reason::GuardFalse { event, guard: guard.text().to_owned() })
         }
         Err(error) => Err(Reason::eval_failed(guard, error)),
     }
 }
 
-/// Checks that the target state of `change` has room for the instance, if that state limits its number of instances.
+/// Checks the `limit` of the target state.
 fn check_capacity(
     definition: &Definition,
     eval: &EvalContext<'_>,
@@ -318,7 +303,7 @@ pub(crate) fn admit(definition: &Definition, eval: &EvalContext<'_>) -> Result<(
     if count < max {
         return Ok(());
     }
-    let group = group.map_or_else(|| "null".to_owned(), |group| group.to_json().to_string());
+    let group = group.filter(|group| *group != Data::Null).map(|group| group.to_json().to_string());
     Err(Reason::StateLimit { state: state.to_owned(), max, group })
 }
 
@@ -332,17 +317,18 @@ fn assign(
     if transition.assign.is_empty() {
         return Ok(None);
     }
-    let invalid = |misfit| Reason::InvalidField { of: FieldSource::Assignment, misfit };
+    let invalid = |error| Reason::InvalidField { source: FieldSource::Assignment, error };
     let mut context = eval.context.to_vec();
-    eval.meter.charge(context.len() / ITEMS_PER_UNIT + fields::size_cost(&context));
+    eval.meter.charge(context.len() / ITEMS_PER_UNIT + field::size_cost(&context));
     for (index, value) in &transition.assign {
-        let value = value.optional_value(scope).map_err(|error| Reason::eval_failed(value, error))?;
+        let value = value.eval_optional(scope).map_err(|error| Reason::eval_failed(value, error))?;
         let field = &definition.context()[*index];
         eval.meter.charge(value.check_cost());
-        field.check(&value).map_err(|error| invalid(field.misfit(error)))?;
+        field.check(&value).map_err(|error| invalid(field.error(error)))?;
         context[*index] = value;
     }
-    check_size(definition.context(), &context).map_or(Ok(Some(context)), |misfit| Err(invalid(misfit)))
+    check_size(definition.context(), &context).map_err(invalid)?;
+    Ok(Some(context))
 }
 
 /// Computes the deadline after a transition. A timeout expression is evaluated with the new context.
@@ -369,7 +355,7 @@ pub(crate) fn deadline(definition: &Definition, eval: &EvalContext<'_>) -> Resul
         Some((TimeoutDuration::Fixed(limit_ms), _)) => *limit_ms,
         Some((TimeoutDuration::Computed(limit), _)) => {
             let scope = scope(definition, eval, &[]);
-            match limit.value(&scope).map_err(|error| Reason::eval_failed(limit, error))? {
+            match limit.eval(&scope).map_err(|error| Reason::eval_failed(limit, error))? {
                 Data::Int(limit_ms) => u64::try_from(limit_ms).unwrap_or(0).clamp(1, MAX_TIMEOUT_MS),
                 Data::Null | Data::Bool(_) | Data::String(_) | Data::List(_) => {
                     unreachable!("the type was checked")
@@ -392,7 +378,7 @@ pub(crate) fn time_out(definition: &Definition, eval: &EvalContext<'_>) -> Optio
     let (_, all) = definition.timeout(eval.state).filter(|_| !definition.is_final(eval.state))?;
     let scope = scope(definition, eval, &[]);
     let is_possible = |transition: &&Transition| match &transition.guard {
-        Some(guard) => guard.value(&scope) == Ok(Data::Bool(true)),
+        Some(guard) => guard.eval(&scope) == Ok(Data::Bool(true)),
         None => true,
     };
     for transition in all.iter().filter(is_possible) {
@@ -408,5 +394,3 @@ pub(crate) fn time_out(definition: &Definition, eval: &EvalContext<'_>) -> Optio
     unreachable!("the last transition has neither a guard nor a target with a limit")
 }
 
-/// The maximum number of names that are compared for a "did you mean". It is limited because this runs in `apply`, where all other proposals wait.
-pub(crate) const MAX_SUGGESTIONS_FROM: usize = 100;

@@ -1,71 +1,29 @@
 //! Migrations move instances from older versions of a machine to the newest version. An instance may pass through several versions, following the
 //! `migrate` rules of each, but its history records a single migration.
 
-use std::collections::BTreeMap;
-use std::sync::Arc;
+use std::collections::{BTreeMap};
+use std::sync::{Arc};
 
 use quorate_api::migration::{MigrationPlan, MigrationRow};
-use quorate_replica::state_machine::Context;
+use quorate_definition::expr::{Data, Scope};
+use quorate_definition::field::{Field, FieldErrorKind, check_size};
+use quorate_definition::meter::{FIELD_COST, ITEMS_PER_UNIT, Meter};
+use quorate_definition::{Definition, Migration, StateId, TimeoutDuration, field};
+use quorate_replica::state_machine::{Context};
 
-use crate::agenda::AgeKey;
-use crate::data::Data;
-use crate::definition::{Definition, StateId};
-use crate::draft::{Migration, TimeoutDuration};
-use crate::expression::Scope;
-use crate::fields::{self, Field, FieldErrorKind, check_size};
-use crate::fire::{EvalContext, deadline, deadline_or_now};
-use crate::instance::{Instance, MigratingInstance, RecordMeta, RequestDetails};
-use crate::keys::{MIGRATION_KEYS, check_keys};
-use crate::machine::Machine;
-use crate::members::{find, object, string};
-use crate::meter::{FIELD_COST, ITEMS_PER_UNIT, LOOKUP_COST, Meter, VERSION_COST};
-use crate::parse_expression::Declarations;
-use crate::query::{QueryError, format_age_cursor, parse_age_cursor};
-use crate::reason::{FieldSource, Reason};
-use crate::registry::{Registry, state_of};
-use crate::reply::{Migrated, Rejected, Reply};
-use crate::validate::StateReader;
-use crate::value::{Member, Value};
-use crate::wording::join;
+use crate::apply::cost::{LOOKUP_COST, VERSION_COST};
+use crate::apply::fire::{EvalContext, deadline, deadline_or_now};
+use crate::apply::{state_of, machine_not_found};
+use crate::command::reason::{FieldSource, Reason};
+use crate::command::reply::{InstanceState, Migrated, Rejected, Reply};
+use crate::registry::{Registry};
+use crate::store::indexes::{AgeKey};
+use crate::store::instance::{Instance, MigratingInstance, RecordMeta, RequestDetails};
+use crate::store::machine::{Machine};
+use crate::store::query::{QueryError, format_age_cursor, parse_age_cursor};
 
 /// The maximum number of instances that one command migrates. It bounds the time that other commands wait.
 const MAX_MIGRATION_BATCH: usize = 1_000;
-
-impl StateReader<'_, '_> {
-    /// Reads the `migrate` section: the rules for moving instances of an older version to this version.
-    pub(crate) fn migration(&mut self, found: &Member) -> Option<Migration> {
-        let members = object(&found.item, "migrate", self.report)?;
-        check_keys(members, "migrate", &MIGRATION_KEYS, self.report);
-        let from = match find(members, "from").map(|from| &from.item.value) {
-            Some(Value::Int(from @ 1..)) => from.unsigned_abs(),
-            _ => {
-                let hint = Some("write the number of the older version, as in `from = 1`".to_owned());
-                self.report.error(found.key_span, "migrate", "a migration needs `from`", hint);
-                return None;
-            }
-        };
-        let mut states = BTreeMap::new();
-        let renamed =
-            find(members, "states").and_then(|states| object(&states.item, "migrate.states", self.report));
-        for member in renamed.unwrap_or_default() {
-            let path = join("migrate.states", &member.key);
-            let Some(target) = string(&member.item, &path, self.report) else { continue };
-            if self.is_target(target, member.item.span, &path) && target != member.key {
-                states.insert(member.key.clone(), target.to_owned());
-            }
-        }
-        let context = find(members, "context")
-            .map_or_else(Vec::new, |context| fields::read(context, "migrate.context", self.report));
-        let is_own = |field: &&Field| context.iter().all(|old| old.name != field.name);
-        let mut readable: Vec<Field> =
-            context.iter().chain(self.context.iter().filter(is_own)).cloned().collect();
-        readable.sort_by(|a, b| a.name.cmp(&b.name));
-        let names = Declarations { context: &readable, event: None };
-        let assign =
-            find(members, "assign").map_or_else(Vec::new, |found| self.assignments(found, "migrate", names));
-        Some(Migration { from, states, context, readable, assign })
-    }
-}
 
 /// The targets of `migrate.from`: for a version, the newest version that names it.
 type Shortcuts = BTreeMap<u64, u64>;
@@ -118,8 +76,8 @@ impl Registry {
             let old = &found.versions[&version];
             let (mut name, mut error, mut before) = (old.state_name(state), None, old);
             for next in found.migration_path(&shortcuts, version) {
-                name = next.renamed_state(before, name);
-                error = error.or_else(|| next.blocker(before, name));
+                name = renamed_state(before, next, name);
+                error = error.or_else(|| blocker(before, next, name));
                 before = next;
             }
             let to = error.is_none().then(|| name.to_owned());
@@ -141,29 +99,20 @@ impl Registry {
         &self,
         machine: &Machine,
         shortcuts: &Shortcuts,
-        place: (u64, StateId),
+        slot: (u64, StateId),
         now_ms: u64,
         meter: &Meter,
     ) -> Option<String> {
         let (name, mut last) = (machine.latest().shared_name(), None);
         while !meter.is_exhausted() {
-            let (_, id) = last.insert(self.indexes.oldest(&name, &[place], last.as_ref())?.clone());
+            let (_, id) = last.insert(self.indexes.oldest(&name, &[slot], last.as_ref())?.clone());
             if let Err(reason) =
                 migrate_to_latest(machine, shortcuts, id, machine.instances.get(id)?, now_ms, meter)
             {
-                return Some(format!("{id}: {}", reason.detail()));
+                return Some(format!("{id}: {reason}"));
             }
         }
         None
-    }
-
-    /// Checks the state renames in `migrate.states`: each old name must be a state of the old version. Returns the first unknown name and the old
-    /// version's number.
-    pub(crate) fn unknown_old_state(&self, definition: &Definition) -> Option<(String, u64)> {
-        let migration = definition.migration()?;
-        let old = self.machines.get(definition.name())?.versions.get(&migration.from)?;
-        let unknown = migration.states.keys().find(|state| old.state(state).is_none())?;
-        Some((unknown.clone(), migration.from))
     }
 
     /// Migrates one batch of instances to the newest version: version by version, and within a version in the order in which the instances entered
@@ -175,7 +124,7 @@ impl Registry {
         after: Option<&str>,
         meter: &Meter,
     ) -> Reply {
-        let Some(machine) = self.machines.get(name) else { return self.machine_not_found(context, name) };
+        let Some(machine) = self.machines.get(name) else { return machine_not_found(context, name) };
         let (name, latest, shortcuts) =
             (machine.latest().shared_name(), machine.latest().version(), machine.shortcuts());
         meter.charge(VERSION_COST * machine.versions.len());
@@ -232,9 +181,12 @@ impl Registry {
             }
             Err(reason) => {
                 reply.failed += 1;
-                let instance = Some(state_of(machine.definition_of(instance), instance));
-                let rejected = Rejected { reason, instance, index: reply.index, term: reply.term };
-                reply.failure.get_or_insert_with(|| (id.to_owned(), rejected));
+                reply.failure.get_or_insert_with(|| {
+                    // The instance did not reject an event, so its allowed events are of no help.
+                    let at = InstanceState { allowed: None, ..state_of(machine.definition_of(instance), instance) };
+                    let (machine, index, term) = (name.to_string(), reply.index, reply.term);
+                    (id.to_owned(), Rejected { machine, reason, instance: Some(at), index, term })
+                });
             }
         }
     }
@@ -269,109 +221,103 @@ fn migrate_to_latest(
             return Err(Reason::OverBudget);
         }
         let old = std::mem::replace(&mut before, next);
-        next.migrate_one_version(old, migrating, id, now_ms, &own)
+        migrate_one_version(old, next, migrating, id, now_ms, &own)
     });
     meter.charge(own.spent());
     migrated
 }
 
-impl Definition {
-    /// The `migrate` rules of this definition, if they apply to the version `old`.
-    fn migration_of(&self, old: &Definition) -> Option<&Migration> {
-        self.migration().filter(|migration| migration.from == old.version())
-    }
+/// The `migrate` rules of `new`, if they apply to the version `old`.
+fn migration_of<'a>(old: &Definition, new: &'a Definition) -> Option<&'a Migration> {
+    new.migration().filter(|migration| migration.from == old.version())
+}
 
-    /// Translates a state name of the definition `old` to its name in this definition, following the renames in `migrate.states`.
-    fn renamed_state<'a>(&'a self, old: &Definition, name: &'a str) -> &'a str {
-        let renamed = self.migration_of(old).and_then(|migration| migration.states.get(name));
-        renamed.map_or(name, String::as_str)
-    }
+/// Translates a state name of `old` to its name in `new`, following the renames in `migrate.states`.
+fn renamed_state<'a>(old: &Definition, new: &'a Definition, name: &'a str) -> &'a str {
+    let renamed = migration_of(old, new).and_then(|migration| migration.states.get(name));
+    renamed.map_or(name, String::as_str)
+}
 
-    /// Checks for a problem that blocks every migration from `old` into `state`: the state does not exist, or a new required field gets no value.
-    /// Returns the error message.
-    fn blocker(&self, old: &Definition, state: &str) -> Option<String> {
-        if self.state(state).is_none() {
-            return Some(format!("version {} has no state {state:?}", self.version()));
-        }
-        let assigned = |place| {
-            self.migration_of(old)
-                .is_some_and(|migration| migration.assign.iter().any(|(field, _)| *field == place))
-        };
-        let is_missing = |(place, field): &(usize, &Field)| {
-            let has_value =
-                old.context().iter().any(|known| known.name == field.name && known.kind == field.kind);
-            field.default.is_none() && !has_value && !assigned(*place)
-        };
-        let (_, field) = self.context().iter().enumerate().find(is_missing)?;
-        Some(format!("version {} has the new field {:?} without a value", self.version(), field.name))
+/// Checks for a problem that blocks every migration from `old` into `state`: the state does not exist, or a new required field gets no value.
+/// Returns the error message.
+fn blocker(old: &Definition, new: &Definition, state: &str) -> Option<String> {
+    if new.state(state).is_none() {
+        return Some(format!("version {} has no state {state:?}", new.version()));
     }
+    let assigned = |index| {
+        migration_of(old, new)
+            .is_some_and(|migration| migration.assign.iter().any(|(field, _)| *field == index))
+    };
+    let is_missing = |(index, field): &(usize, &Field)| {
+        let has_value =
+            old.context().iter().any(|known| known.name == field.name && known.kind == field.kind);
+        field.default.is_none() && !has_value && !assigned(*index)
+    };
+    let (_, field) = new.context().iter().enumerate().find(is_missing)?;
+    Some(format!("version {} adds the field {:?} without a default or an assignment", new.version(), field.name))
+}
 
-    /// Migrates the state, context and deadline of an instance from the definition `old` to this definition.
-    fn migrate_one_version(
-        &self,
-        old: &Definition,
-        migrating: MigratingInstance,
-        id: &str,
-        now_ms: u64,
-        meter: &Meter,
-    ) -> Result<MigratingInstance, Reason> {
-        let MigratingInstance { state, context: values, timer_ms, deadline_ms } = migrating;
-        meter.charge(LOOKUP_COST);
-        let name = old.state_name(state);
-        let target = self.renamed_state(old, name);
-        let to =
-            self.state(target).ok_or_else(|| Reason::UnknownState { to: target.to_owned(), close: None })?;
-        let value_of = |field: &Field| {
-            let place = fields::position(old.context(), &field.name);
-            meter.charge(FIELD_COST + place.map_or(0, |place| values[place].check_cost()));
-            let value = place.map(|place| &values[place]).filter(|value| field.check(value).is_ok());
-            value.or(field.default.as_ref()).cloned()
-        };
-        let (readable, assign) = self
-            .migration_of(old)
-            .map_or((&[][..], &[][..]), |migration| (&migration.readable, &migration.assign));
-        let readable: Vec<Data> =
-            readable.iter().map(|field| value_of(field).unwrap_or(Data::Null)).collect();
-        let scope = Scope { context: &readable, event: &[], state: name, id, actor: None, now_ms, meter };
-        let value = |(place, field): (usize, &Field)| {
-            let misfit =
-                |error| Reason::InvalidField { of: FieldSource::Migration, misfit: field.misfit(error) };
-            let Some((_, value)) = assign.iter().find(|(assigned, _)| *assigned == place) else {
-                let place = fields::position(old.context(), &field.name);
-                let place = place.filter(|place| old.context()[*place].kind == field.kind);
-                if let Some(place) = place.filter(|place| values[*place] != Data::Null) {
-                    meter.charge(FIELD_COST + values[place].check_cost());
-                    // If the old value is invalid in the new version, fail instead of silently using the default.
-                    return field.check(&values[place]).map(|()| values[place].clone()).map_err(misfit);
-                }
-                return value_of(field).ok_or_else(|| misfit(FieldErrorKind::Missing));
-            };
-            let value = value.optional_value(&scope).map_err(|error| Reason::eval_failed(value, error))?;
-            meter.charge(value.check_cost());
-            field.check(&value).map_err(misfit)?;
-            Ok(value)
-        };
-        let context =
-            self.context().iter().enumerate().map(value).collect::<Result<Box<[Data]>, Reason>>()?;
-        meter.charge(fields::size_cost(&context));
-        if let Some(misfit) = check_size(self.context(), &context) {
-            return Err(Reason::InvalidField { of: FieldSource::Migration, misfit });
-        }
-        // A migration does not restart a running timer, but the new version decides how long it lasts.
-        let was_running = old.is_final(state) || old.timeout(state).is_some();
-        let continues = was_running && old.is_final(state) == self.is_final(to);
-        let timer_ms = if continues { timer_ms } else { now_ms };
-        let eval = EvalContext { id, context: &context, now_ms: timer_ms, ..EvalContext::at(to, 0, meter) };
-        let deadline_ms = match (old.timeout(state), self.timeout(to)) {
-            _ if !continues => deadline_or_now(self, &eval),
-            // The context may have changed since the timer started, so evaluating the same expression again could move the deadline.
-            (Some((TimeoutDuration::Computed(before), _)), Some((TimeoutDuration::Computed(after), _)))
-                if before.text == after.text && assign.is_empty() =>
-            {
-                deadline_ms
+/// Migrates the state, context and deadline of an instance from `old` to `new`.
+fn migrate_one_version(
+    old: &Definition, new: &Definition,
+    migrating: MigratingInstance,
+    id: &str,
+    now_ms: u64,
+    meter: &Meter,
+) -> Result<MigratingInstance, Reason> {
+    let MigratingInstance { state, context: values, timer_ms, deadline_ms } = migrating;
+    meter.charge(LOOKUP_COST);
+    let name = old.state_name(state);
+    let target = renamed_state(old, new, name);
+    let to =
+        new.state(target).ok_or_else(|| Reason::UnknownState { to: target.to_owned() })?;
+    let value_of = |field: &Field| {
+        let index = field::position(old.context(), &field.name);
+        meter.charge(FIELD_COST + index.map_or(0, |index| values[index].check_cost()));
+        let value = index.map(|index| &values[index]).filter(|value| field.check(value).is_ok());
+        value.or(field.default.as_ref()).cloned()
+    };
+    let (readable, assign) = migration_of(old, new)
+        .map_or((&[][..], &[][..]), |migration| (&migration.readable, &migration.assign));
+    let readable: Vec<Data> =
+        readable.iter().map(|field| value_of(field).unwrap_or(Data::Null)).collect();
+    let scope = Scope { context: &readable, event: &[], state: name, id, actor: None, now_ms, meter };
+    let invalid = |error| Reason::InvalidField { source: FieldSource::Migration, error };
+    let value = |(index, field): (usize, &Field)| {
+        let invalid_field = |kind| invalid(field.error(kind));
+        let Some((_, value)) = assign.iter().find(|(assigned, _)| *assigned == index) else {
+            let index = field::position(old.context(), &field.name);
+            let index = index.filter(|index| old.context()[*index].kind == field.kind);
+            if let Some(index) = index.filter(|index| values[*index] != Data::Null) {
+                meter.charge(FIELD_COST + values[index].check_cost());
+                // If the old value is invalid in the new version, fail instead of silently using the default.
+                return field.check(&values[index]).map(|()| values[index].clone()).map_err(invalid_field);
             }
-            _ => deadline(self, &eval).map_or(deadline_ms, |at_ms| at_ms.map(|at_ms| at_ms.max(now_ms))),
+            return value_of(field).ok_or_else(|| invalid_field(FieldErrorKind::Missing(field.kind)));
         };
-        Ok(MigratingInstance { state: to, context, timer_ms, deadline_ms })
-    }
+        let value = value.eval_optional(&scope).map_err(|error| Reason::eval_failed(value, error))?;
+        meter.charge(value.check_cost());
+        field.check(&value).map_err(invalid_field)?;
+        Ok(value)
+    };
+    let context =
+        new.context().iter().enumerate().map(value).collect::<Result<Box<[Data]>, Reason>>()?;
+    meter.charge(field::size_cost(&context));
+    check_size(new.context(), &context).map_err(invalid)?;
+    // A migration does not restart a running timer, but the new version decides how long it lasts.
+    let was_running = old.is_final(state) || old.timeout(state).is_some();
+    let continues = was_running && old.is_final(state) == new.is_final(to);
+    let timer_ms = if continues { timer_ms } else { now_ms };
+    let eval = EvalContext { id, context: &context, now_ms: timer_ms, ..EvalContext::at(to, 0, meter) };
+    let deadline_ms = match (old.timeout(state), new.timeout(to)) {
+        _ if !continues => deadline_or_now(new, &eval),
+        // The context may have changed since the timer started, so evaluating the same expression again could move the deadline.
+        (Some((TimeoutDuration::Computed(before), _)), Some((TimeoutDuration::Computed(after), _)))
+            if before.text() == after.text() && assign.is_empty() =>
+        {
+            deadline_ms
+        }
+        _ => deadline(new, &eval).map_or(deadline_ms, |at_ms| at_ms.map(|at_ms| at_ms.max(now_ms))),
+    };
+    Ok(MigratingInstance { state: to, context, timer_ms, deadline_ms })
 }

@@ -1,25 +1,27 @@
 //! The data of a proposal, parsed at most once however many events and instances are tried.
 
 use std::cell::{OnceCell, RefCell};
-use std::collections::BTreeMap;
-use std::rc::Rc;
+use std::collections::{BTreeMap};
+use std::rc::{Rc};
 
-use crate::data::Data;
-use crate::definition::Definition;
-use crate::fields::{FieldError, Object, parse_object, read_values};
-use crate::meter::Meter;
-use crate::reason::{FieldSource, Reason};
+use quorate_definition::expr::{Data};
+use quorate_definition::field::{read_values};
+use quorate_definition::meter::{Meter};
+use quorate_definition::object::{Object, parse_object};
+use quorate_definition::{Definition};
+
+use crate::command::reason::{FieldSource, Reason};
 
 /// The data of one proposal to one machine.
 #[derive(Debug)]
 pub struct Payload<'a> {
     text: Option<&'a str>,
-    object: OnceCell<Result<Object, FieldError>>,
+    object: OnceCell<Result<Object, Reason>>,
     /// The validated values, by version and event.
     values: RefCell<BTreeMap<(u64, u16), Values>>,
 }
 
-type Values = Result<Rc<[Data]>, FieldError>;
+type Values = Result<Rc<[Data]>, Reason>;
 
 impl<'a> Payload<'a> {
     /// Wraps the text of a JSON object; `None` stands for `{}`. The text is parsed only if an event declares a payload.
@@ -36,11 +38,20 @@ impl<'a> Payload<'a> {
     ) -> Result<Option<Rc<[Data]>>, Reason> {
         let Some(fields) = definition.payload(event) else { return Ok(None) };
         let validate = || {
-            let object = self.object.get_or_init(|| parse_object(self.text, meter));
-            read_values(fields, object.as_ref().map_err(FieldError::clone)?, meter).map(Rc::from)
+            let object = self.object.get_or_init(|| read_object(self.text, meter));
+            let values = read_values(fields, object.as_ref().map_err(Reason::clone)?, meter);
+            values.map(Rc::from).map_err(|error| {
+                let source = FieldSource::Payload { event: definition.event_name(event).to_owned() };
+                Reason::InvalidField { source, error }
+            })
         };
         let values =
             self.values.borrow_mut().entry((definition.version(), event)).or_insert_with(validate).clone();
-        values.map(Some).map_err(|misfit| Reason::InvalidField { of: FieldSource::Payload, misfit })
+        values.map(Some)
     }
+}
+
+/// Parses the `data` or `context` of a command. `None` stands for `{}`.
+pub(crate) fn read_object(text: Option<&str>, meter: &Meter) -> Result<Object, Reason> {
+    text.map_or_else(|| Ok(Object::new()), |text| parse_object(text, meter).map_err(|_| Reason::Malformed))
 }

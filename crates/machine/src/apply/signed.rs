@@ -1,14 +1,15 @@
-//! Applies signed proposals. The registry first verifies the signature and the request id, and rejects replayed or expired proposals.
+//! `Signed`: verifies a signed proposal, rejects replayed and expired ones, and applies the rest.
 
-use quorate_replica::state_machine::Context;
+use quorate_definition::meter::{Meter};
+use quorate_replica::state_machine::{Context};
 
-use crate::command::ProposeCommand;
-use crate::instance::{RecordMeta, RequestDetails};
-use crate::meter::Meter;
-use crate::reason::Reason;
-use crate::registry::{Registry, reject};
-use crate::reply::Reply;
-use crate::signed::{SignatureError, SignedProposal, SignedRecord, Statement};
+use crate::apply::{reject};
+use crate::command::reason::{Reason};
+use crate::command::reply::{Reply};
+use crate::command::signed::{SignatureError, SignedProposal, SignedRecord, Statement};
+use crate::command::{ProposeCommand};
+use crate::registry::{Registry};
+use crate::store::instance::{RecordMeta, RequestDetails};
 
 impl Registry {
     /// Applies a signed proposal. A proposal with an invalid signature is not recorded in the history: otherwise anyone could fill the history.
@@ -20,11 +21,11 @@ impl Registry {
     ) -> Reply {
         let statement = match signed.parse() {
             Ok(statement) => statement,
-            Err(error) => return reject(context, Reason::invalid(&error), None),
+            Err(error) => return reject(context, "", Reason::invalid(&error), None),
         };
-        let public_key = match self.examine(context, &signed, &statement) {
+        let public_key = match self.authenticate(context, &signed, &statement) {
             Ok(public_key) => public_key,
-            Err(error) => return reject(context, Reason::Signature(error), None),
+            Err(error) => return reject(context, &statement.proposal.machine, Reason::Signature(error), None),
         };
         let signed = Some(SignedRecord { proposal: signed, public_key });
         let Statement { by, mut proposal, .. } = statement;
@@ -39,7 +40,7 @@ impl Registry {
         self.propose(context, proposal, meta, meter)
     }
 
-    fn examine(
+    fn authenticate(
         &self,
         context: &Context,
         signed: &SignedProposal,

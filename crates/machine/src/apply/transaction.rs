@@ -1,15 +1,17 @@
 //! Transactions: several creations and proposals in one entry of the log, all or none.
 
-use std::sync::Arc;
+use std::sync::{Arc};
 
-use quorate_replica::state_machine::Context;
+use quorate_definition::meter::{Meter};
+use quorate_replica::state_machine::{Context};
 
+use crate::apply::cost::{RECORDS_PER_UNIT};
+use crate::apply::{reject};
+use crate::command::reason::{Reason};
+use crate::command::reply::{Reply, Transacted};
 use crate::command::{Command, ProposeCommand};
-use crate::instance::{Instance, RecordMeta};
-use crate::meter::{Meter, RECORDS_PER_UNIT};
-use crate::reason::Reason;
-use crate::registry::{Registry, reject};
-use crate::reply::{Reply, Transacted};
+use crate::registry::{Registry};
+use crate::store::instance::{Instance, RecordMeta};
 
 impl Registry {
     /// Applies the steps in order. If a step is rejected, all earlier steps are rolled back.
@@ -19,7 +21,7 @@ impl Registry {
         let feed_end = self.feed_end();
         for (place, step) in steps.into_iter().enumerate() {
             let reply = match step {
-                _ if meter.is_exhausted() => reject(context, Reason::OverBudget, None),
+                _ if meter.is_exhausted() => reject(context, "", Reason::OverBudget, None),
                 Command::Create { machine, id, context: given } => {
                     before.push(self.undo_record(&machine, &id, meter));
                     self.create(context, machine, id, given.as_deref(), meter)
@@ -39,7 +41,7 @@ impl Registry {
                 | Command::Migrate { .. }
                 | Command::Webhook { .. }
                 | Command::Access(_)
-                | Command::AccessBy { .. } => reject(context, Reason::Malformed, None),
+                | Command::AccessBy { .. } => reject(context, "", Reason::Malformed, None),
             };
             if matches!(reply, Reply::Rejected(_)) {
                 before.into_iter().rev().for_each(|undo_record| self.undo(undo_record));

@@ -10,17 +10,22 @@ pub enum CheckError {
         detail: String,
     },
     /// The command is too large (HTTP 413).
-    #[error("{what} has {bytes} bytes, the limit is {max_bytes}")]
+    #[error("{what} is too large: {bytes} bytes (limit {max_bytes})")]
     TooLarge {
-        /// The name of the command's part that is too large.
+        /// The part that is too large, such as `data`.
         what: &'static str,
-        /// The actual size of the part named by `what`, in bytes.
+        /// Its size, in bytes.
         bytes: usize,
-        /// The maximum allowed size of this part of the command, in bytes.
+        /// Its maximum size, in bytes.
         max_bytes: usize,
     },
 }
 
 pub(crate) fn at_most(what: &'static str, bytes: usize, max_bytes: usize) -> Result<(), CheckError> {
     if bytes > max_bytes { Err(CheckError::TooLarge { what, bytes, max_bytes }) } else { Ok(()) }
+}
+
+/// Returns a function that turns an error about the part `what` into [`CheckError::Malformed`].
+pub(crate) fn malformed<E: std::fmt::Display>(what: &str) -> impl Fn(E) -> CheckError {
+    move |error| CheckError::Malformed { detail: format!("{what}: {error}") }
 }

@@ -1,15 +1,11 @@
-//! The replies of the registry to its commands, and their binary form.
+//! Replies to commands. They are cached for retries as part of the replicated state, so they stay small.
 
-use bytes::Bytes;
 use quorate_api::outcome::{Committed, Created, Ignored, Rejection};
-use quorate_api::take::Deleted;
-use quorate_replica::state_machine::{Codec, DecodeError};
+use quorate_api::take::{Deleted};
+use quorate_definition::{Hash};
 
-use crate::command::{decode_all, encode_all};
-use crate::hash::Hash;
-use crate::reason::Reason;
-use crate::table_outcome::TableOutcome;
-use crate::wire::{Fields, Writer, fail};
+use crate::command::reason::{Reason};
+use crate::command::table_outcome::{TableOutcome};
 
 /// The reply to a command.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -24,7 +20,7 @@ pub enum Reply {
     Ignored(Ignored),
     /// The command was rejected.
     Rejected(Rejected),
-    /// The reply to an `Access` command, which changes the principals, or to a `Webhook` command, which changes a webhook.
+    /// The reply to `Access`, `AccessBy` and `Webhook`.
     Table(TableChanged),
     /// Reply to `Take`: an instance was found and has made the transition.
     Taken(TakenReply),
@@ -50,7 +46,7 @@ pub enum Reply {
     Migrated(Migrated),
 }
 
-/// The answer to `Migrate`.
+/// The reply to `Migrate`.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Migrated {
     /// The newest version, to which the instances have moved.
@@ -69,7 +65,7 @@ pub struct Migrated {
     pub term: u64,
 }
 
-/// The answer to a transaction.
+/// The reply to a transaction.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Transacted {
     /// The reply to each step of the transaction. If a step was rejected, the list holds only that rejection.
@@ -98,7 +94,7 @@ pub struct TakenReply {
 /// The reply to `Access` and `Webhook`, which change the table of principals and the table of webhooks.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct TableChanged {
-    /// Whether the command has changed the principals or webhooks, or why it has not.
+    /// Whether the change was made, or why not.
     pub outcome: TableOutcome,
     /// The log index of the command.
     pub index: u64,
@@ -106,7 +102,7 @@ pub struct TableChanged {
     pub term: u64,
 }
 
-/// The answer to `Define`.
+/// The reply to `Define`.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Defined {
     /// Whether the definition was added, or why not.
@@ -166,10 +162,11 @@ pub enum DefineOutcome {
     },
 }
 
-/// The reply to a rejected command. It is kept small, because the cluster stores replies to answer retries.
-/// To list the events that the instance's state allows, call [`Registry::allowed`](crate::Registry::allowed).
+/// The reply to a rejected command. Convert it with `Rejection::from` or [`Registry::describe`](crate::Registry::describe) to get a message.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Rejected {
+    /// The machine that the command addressed. Empty if the command was rejected before it was read.
+    pub machine: String,
     /// The reason for the rejection.
     pub reason: Reason,
     /// The state of the instance, if it exists.
@@ -180,7 +177,7 @@ pub struct Rejected {
     pub term: u64,
 }
 
-/// The instance that a rejected command addressed: its state, revision and version at the time of the rejection.
+/// The instance that a rejected command addressed, at the time of the rejection.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct InstanceState {
     /// The current state of the instance.
@@ -189,294 +186,29 @@ pub struct InstanceState {
     pub revision: u64,
     /// The version of the definition.
     pub version: u64,
+    /// The events that have a transition from `state`, sorted by name. `None` if their names exceed 4 KiB, and for a failed migration.
+    pub allowed: Option<Vec<String>>,
+}
+
+impl Rejected {
+    /// Returns whether [`Registry::describe`](crate::Registry::describe) can add to this rejection: a "did you mean" hint, the error in a `where`
+    /// expression, or a list of allowed events that was too long for the reply. Otherwise, `Rejection::from` gives the same result without a read.
+    pub fn needs_lookup(&self) -> bool {
+        self.instance.as_ref().is_some_and(|instance| instance.allowed.is_none())
+            || self.reason.unknown_name().is_some()
+            || matches!(self.reason, Reason::InvalidCondition { .. })
+    }
 }
 
 impl From<Rejected> for Rejection {
     fn from(rejected: Rejected) -> Rejection {
-        let Rejected { reason, instance, index, term } = rejected;
-        let mut rejection = Rejection::new(reason.code(), reason.detail());
+        let Rejected { machine: _, reason, instance, index, term } = rejected;
+        let mut rejection = Rejection::new(reason.code(), reason.to_string());
         (rejection.index, rejection.term) = (Some(index), Some(term));
-        if let Some(InstanceState { state, revision, version }) = instance {
-            (rejection.state, rejection.revision, rejection.version) =
-                (Some(state), Some(revision), Some(version));
+        if let Some(InstanceState { state, revision, version, allowed }) = instance {
+            (rejection.state, rejection.allowed) = (Some(state), allowed);
+            (rejection.revision, rejection.version) = (Some(revision), Some(version));
         }
         rejection
     }
 }
-
-impl Codec for Reply {
-    fn encode(&self, out: &mut Vec<u8>) {
-        match self {
-            Reply::Defined(defined) => encode_defined(defined, out),
-            Reply::Created(created) => {
-                let mut writer = Writer::new(out, KIND_CREATED);
-                writer.number(1, created.index).number(2, created.term);
-                writer.text(3, &created.machine).text(4, &created.id).text(5, &created.state);
-                writer.number(6, created.revision).number(7, created.version);
-            }
-            Reply::Committed(committed) => {
-                put_committed(&mut Writer::new(out, KIND_COMMITTED), committed);
-            }
-            Reply::Taken(TakenReply { machine, id, committed, context }) => {
-                let mut writer = Writer::new(out, KIND_TAKEN);
-                put_committed(&mut writer, committed);
-                writer.text(8, machine).text(9, id);
-                if let Some(context) = context {
-                    writer.text(10, context);
-                }
-            }
-            Reply::NoMatch { index, term } => {
-                Writer::new(out, KIND_NOTHING).number(1, *index).number(2, *term);
-            }
-            Reply::Transacted(Transacted { replies, failed, index, term }) => {
-                let mut writer = Writer::new(out, KIND_TRANSACTED);
-                writer.number(1, *index).number(2, *term).bytes(3, &encode_all(replies));
-                if let Some(failed) = failed {
-                    writer.number(4, *failed);
-                }
-            }
-            Reply::Dropped { index, term } => {
-                Writer::new(out, KIND_DROPPED).number(1, *index).number(2, *term);
-            }
-            Reply::Migrated(Migrated { version, moved, failed, failure, next, index, term }) => {
-                let mut writer = Writer::new(out, KIND_MIGRATED);
-                writer.number(1, *index).number(2, *term).number(3, *version);
-                writer.number(4, *moved).number(5, *failed);
-                if let Some((id, rejected)) = failure {
-                    let mut why = Vec::new();
-                    encode_rejected(rejected, &mut why);
-                    writer.text(6, id).bytes(7, &why);
-                }
-                if let Some(next) = next {
-                    writer.text(8, next);
-                }
-            }
-            Reply::Deleted(deleted) => {
-                let mut writer = Writer::new(out, KIND_DELETED);
-                writer.number(1, deleted.index).number(2, deleted.term);
-                writer.text(3, &deleted.machine).text(4, &deleted.id).text(5, &deleted.state);
-                writer.number(6, deleted.revision);
-            }
-            Reply::Ignored(ignored) => {
-                let mut writer = Writer::new(out, KIND_IGNORED);
-                writer.number(1, ignored.index).number(2, ignored.term);
-                writer.text(3, &ignored.event).text(4, &ignored.state);
-                writer.number(6, ignored.revision).number(7, ignored.version);
-            }
-            Reply::Rejected(rejected) => encode_rejected(rejected, out),
-            Reply::Table(changed) => encode_access(changed, out),
-        }
-    }
-
-    fn decode(bytes: &Bytes) -> Result<Reply, DecodeError> {
-        let (kind, mut fields) = Fields::read(bytes)?;
-        let (index, term) = (fields.number(1)?, fields.number(2)?);
-        let reply = match kind {
-            KIND_DEFINED => Reply::Defined(decode_defined(&mut fields, index, term)?),
-            KIND_CREATED => Reply::Created(Created {
-                machine: fields.string(3)?,
-                id: fields.string(4)?,
-                state: fields.string(5)?,
-                revision: fields.number(6)?,
-                version: fields.number(7)?,
-                index,
-                term,
-            }),
-            KIND_COMMITTED => Reply::Committed(take_committed(&mut fields, index, term)?),
-            KIND_TAKEN => Reply::Taken(TakenReply {
-                machine: fields.string(8)?,
-                id: fields.string(9)?,
-                committed: take_committed(&mut fields, index, term)?,
-                context: fields.optional_string(10)?,
-            }),
-            KIND_NOTHING => Reply::NoMatch { index, term },
-            KIND_TRANSACTED => {
-                let replies = decode_all(fields.bytes(3)?, KIND_TRANSACTED)?;
-                Reply::Transacted(Transacted { replies, failed: fields.optional_number(4)?, index, term })
-            }
-            KIND_DROPPED => Reply::Dropped { index, term },
-            KIND_MIGRATED => Reply::Migrated(decode_migrated(&mut fields, index, term)?),
-            KIND_DELETED => Reply::Deleted(Deleted {
-                machine: fields.string(3)?,
-                id: fields.string(4)?,
-                state: fields.string(5)?,
-                revision: fields.number(6)?,
-                index,
-                term,
-            }),
-            KIND_IGNORED => Reply::Ignored(Ignored {
-                event: fields.string(3)?,
-                state: fields.string(4)?,
-                revision: fields.number(6)?,
-                version: fields.number(7)?,
-                index,
-                term,
-            }),
-            KIND_REJECTED => Reply::Rejected(decode_rejected(&mut fields, index, term)?),
-            KIND_ACCESS => Reply::Table(decode_access(&mut fields, index, term)?),
-            other => return Err(fail(format!("reply kind {other} is not known to this version"))),
-        };
-        fields.end()?;
-        Ok(reply)
-    }
-}
-
-fn put_committed(writer: &mut Writer<'_>, committed: &Committed) {
-    writer.number(1, committed.index).number(2, committed.term);
-    writer.text(3, &committed.event).text(4, &committed.from).text(5, &committed.to);
-    writer.number(6, committed.revision).number(7, committed.version);
-}
-
-fn take_committed(fields: &mut Fields<'_>, index: u64, term: u64) -> Result<Committed, DecodeError> {
-    Ok(Committed {
-        event: fields.string(3)?,
-        from: fields.string(4)?,
-        to: fields.string(5)?,
-        revision: fields.number(6)?,
-        version: fields.number(7)?,
-        index,
-        term,
-    })
-}
-
-fn encode_defined(defined: &Defined, out: &mut Vec<u8>) {
-    let mut writer = Writer::new(out, KIND_DEFINED);
-    writer.number(1, defined.index).number(2, defined.term);
-    writer.text(3, &defined.machine).number(4, defined.version).bytes(5, &defined.hash.0);
-    match &defined.outcome {
-        DefineOutcome::New => writer.number(6, 0),
-        DefineOutcome::Unchanged => writer.number(6, 1),
-        DefineOutcome::VersionTaken { hash } => writer.number(6, 2).bytes(7, &hash.0),
-        DefineOutcome::NotNewer { latest } => writer.number(6, 3).number(8, *latest),
-        DefineOutcome::HashMismatch { actual } => writer.number(6, 4).bytes(7, &actual.0),
-        DefineOutcome::Invalid => writer.number(6, 5),
-        DefineOutcome::LimitReached { max_definitions } => {
-            writer.number(6, 6).number(8, *max_definitions as u64)
-        }
-        DefineOutcome::Full { max_bytes } => writer.number(6, 7).number(8, *max_bytes),
-        DefineOutcome::UnknownOldState { state, version } => {
-            writer.number(6, 8).number(8, *version).text(9, state)
-        }
-    };
-}
-
-fn decode_defined(fields: &mut Fields<'_>, index: u64, term: u64) -> Result<Defined, DecodeError> {
-    Ok(Defined {
-        machine: fields.string(3)?,
-        version: fields.number(4)?,
-        hash: Hash::read(fields.bytes(5)?)?,
-        outcome: match fields.number(6)? {
-            0 => DefineOutcome::New,
-            1 => DefineOutcome::Unchanged,
-            2 => DefineOutcome::VersionTaken { hash: Hash::read(fields.bytes(7)?)? },
-            3 => DefineOutcome::NotNewer { latest: fields.number(8)? },
-            4 => DefineOutcome::HashMismatch { actual: Hash::read(fields.bytes(7)?)? },
-            5 => DefineOutcome::Invalid,
-            6 => DefineOutcome::LimitReached {
-                max_definitions: usize::try_from(fields.number(8)?)
-                    .map_err(|_| fail("a limit is too large"))?,
-            },
-            7 => DefineOutcome::Full { max_bytes: fields.number(8)? },
-            8 => DefineOutcome::UnknownOldState { version: fields.number(8)?, state: fields.string(9)? },
-            other => {
-                return Err(fail(format!("answer {other} to a definition is not known to this version")));
-            }
-        },
-        index,
-        term,
-    })
-}
-
-fn decode_migrated(fields: &mut Fields<'_>, index: u64, term: u64) -> Result<Migrated, DecodeError> {
-    Ok(Migrated {
-        version: fields.number(3)?,
-        moved: fields.number(4)?,
-        failed: fields.number(5)?,
-        failure: match (fields.optional_string(6)?, fields.optional(7)) {
-            (Some(id), Some(why)) => {
-                let (kind, mut why) = Fields::read(why)?;
-                let (index, term) = (why.number(1)?, why.number(2)?);
-                let rejected = decode_rejected(&mut why, index, term)?;
-                why.end()?;
-                if kind != KIND_REJECTED {
-                    return Err(fail("the reason of a migration is no rejection"));
-                }
-                Some((id, rejected))
-            }
-            (None, None) => None,
-            _ => return Err(fail("a failed migration has an id and a reason")),
-        },
-        next: fields.optional_string(8)?,
-        index,
-        term,
-    })
-}
-
-fn encode_access(changed: &TableChanged, out: &mut Vec<u8>) {
-    let mut writer = Writer::new(out, KIND_ACCESS);
-    writer.number(1, changed.index).number(2, changed.term);
-    match changed.outcome {
-        TableOutcome::Done => writer.number(3, 0),
-        TableOutcome::AlreadyExists => writer.number(3, 1),
-        TableOutcome::Unknown => writer.number(3, 2),
-        TableOutcome::LimitReached { max_len } => writer.number(3, 3).number(4, max_len as u64),
-        TableOutcome::Invalid => writer.number(3, 4),
-        TableOutcome::Forbidden => writer.number(3, 5),
-        TableOutcome::NoOperator => writer.number(3, 6),
-        TableOutcome::Lockout => writer.number(3, 7),
-    };
-}
-
-fn decode_access(fields: &mut Fields<'_>, index: u64, term: u64) -> Result<TableChanged, DecodeError> {
-    let outcome = match fields.number(3)? {
-        0 => TableOutcome::Done,
-        1 => TableOutcome::AlreadyExists,
-        2 => TableOutcome::Unknown,
-        3 => TableOutcome::LimitReached {
-            max_len: usize::try_from(fields.number(4)?).map_err(|_| fail("a limit is too large"))?,
-        },
-        4 => TableOutcome::Invalid,
-        5 => TableOutcome::Forbidden,
-        6 => TableOutcome::NoOperator,
-        7 => TableOutcome::Lockout,
-        other => {
-            return Err(fail(format!("answer {other} about a principal is not known to this version")));
-        }
-    };
-
-    Ok(TableChanged { outcome, index, term })
-}
-
-fn encode_rejected(rejected: &Rejected, out: &mut Vec<u8>) {
-    let mut writer = Writer::new(out, KIND_REJECTED);
-    writer.number(1, rejected.index).number(2, rejected.term);
-    rejected.reason.encode(&mut writer);
-    if let Some(instance) = &rejected.instance {
-        writer.text(5, &instance.state).number(6, instance.revision).number(7, instance.version);
-    }
-}
-
-fn decode_rejected(fields: &mut Fields<'_>, index: u64, term: u64) -> Result<Rejected, DecodeError> {
-    let reason = Reason::decode(fields)?;
-    let instance = match fields.optional_string(5)? {
-        None => None,
-        Some(state) => {
-            let (revision, version) = (fields.number(6)?, fields.number(7)?);
-            Some(InstanceState { state, revision, version })
-        }
-    };
-    Ok(Rejected { reason, instance, index, term })
-}
-
-const KIND_DEFINED: u8 = 1;
-const KIND_CREATED: u8 = 2;
-const KIND_COMMITTED: u8 = 3;
-const KIND_IGNORED: u8 = 4;
-const KIND_REJECTED: u8 = 5;
-const KIND_ACCESS: u8 = 6;
-const KIND_TAKEN: u8 = 7;
-const KIND_NOTHING: u8 = 8;
-const KIND_DELETED: u8 = 9;
-const KIND_TRANSACTED: u8 = 10;
-const KIND_DROPPED: u8 = 11;
-const KIND_MIGRATED: u8 = 12;

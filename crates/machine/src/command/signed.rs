@@ -4,18 +4,19 @@
 //! Each signature is checked twice: by the node that receives the proposal, and in `apply` on every node. Only `apply` checks for expiry and replays.
 //! A retry gets the stored reply without reaching `apply`, even after the signature has expired.
 
-use quorate_api::access::Role;
-use quorate_api::header::check_key;
-use quorate_api::signed::{PURPOSE, Proof, SignedText, to_hex};
-use quorate_replica::request::RequestId;
-use quorate_replica::state_machine::DecodeError;
+use quorate_api::access::{Role};
+use quorate_api::header::{check_key};
+use quorate_api::proposal::{Expect};
+use quorate_api::signed::{PURPOSE, Proof, to_hex};
+use quorate_definition::{Hash};
+use quorate_replica::request::{RequestId};
 use ring::signature::{ED25519, UnparsedPublicKey};
+use serde::{Deserialize};
+use serde_json::value::{RawValue};
 
-use crate::check_error::{CheckError, at_most};
+use crate::command::error::{CheckError, at_most, malformed};
 use crate::command::{MAX_DATA_BYTES, ProposeCommand, Trigger};
-use crate::hash::Hash;
-use crate::principals::Principals;
-use crate::wire::fail;
+use crate::store::principals::{Principals};
 
 /// The maximum size of a signed proposal's JSON text, in bytes. It allows for the largest proposal data, plus 8 KiB for the rest of the text.
 pub const MAX_SIGNED_BYTES: usize = MAX_DATA_BYTES + 8 * 1024;
@@ -23,7 +24,7 @@ pub const MAX_SIGNED_BYTES: usize = MAX_DATA_BYTES + 8 * 1024;
 /// A signed proposal, as it is in the log.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct SignedProposal {
-    /// The signed text: a [`SignedText`] as JSON.
+    /// The signed text: a [`SignedText`](quorate_api::signed::SignedText) as JSON.
     pub text: String,
     /// The Ed25519 signature of the text.
     pub signature: [u8; 64],
@@ -38,7 +39,7 @@ pub struct Statement {
     pub cluster: String,
     /// The idempotency key.
     pub key: String,
-    /// The time at which the signature expires, in milliseconds since 1970.
+    /// The time at which the signature expires, in milliseconds since the Unix epoch.
     pub until_ms: u64,
     /// The proposal that the signed text contains.
     pub proposal: ProposeCommand,
@@ -51,77 +52,87 @@ pub(crate) struct SignedRecord {
     pub(crate) public_key: [u8; 32],
 }
 
-/// The reason why a signed proposal is refused. The log stores variants by number, so add new variants at the end.
+/// Why a signed proposal was rejected. Replies store the discriminant, so add new variants at the end.
 #[derive(Copy, Clone, PartialEq, Eq, Debug, thiserror::Error)]
 pub enum SignatureError {
     /// The principal is unknown or has no key.
-    #[error("the signer has no key in this cluster, or it was revoked: `quorate key create NAME` makes one")]
+    #[error("the signer has no key in this cluster; create one with `quorate key create NAME`")]
     UnknownKey,
     /// The signature does not match the text and the signer's public key.
     #[error(
-        "the signature does not fit the text and the key of the signer: sign the exact bytes that you send"
+        "invalid signature; sign the exact bytes that you send, with the signer's key"
     )]
     Invalid,
     /// The proposal was signed for another cluster.
-    #[error("the proposal was signed for another cluster: sign it with a key that was made for this one")]
+    #[error("the proposal was signed for another cluster; use a key created for this one")]
     OtherCluster,
     /// The principal may not propose to this machine.
-    #[error("the signer does not have the role proposer for this machine: ask an operator for it")]
+    #[error("the signer lacks the role proposer for this machine; ask an operator to grant it")]
     NoRole,
     /// The signature has expired.
-    #[error("the time limit of the signature has passed: sign the proposal again")]
+    #[error("the signature has expired; sign the proposal again")]
     Expired,
     /// The request id of the command differs from the id that is derived from the signer and the signed idempotency key.
-    #[error("the request id is not the signed one: send the proposal through the HTTP interface")]
+    #[error("the request id does not match the signed text; submit the proposal through the HTTP API")]
     OtherRequest,
     /// A replay: the history of the instance already contains the same signed text.
-    #[error("this signed proposal was applied before: for another transition sign a new one")]
+    #[error("this signed proposal was already applied; sign a new one for another transition")]
     Repeated,
 }
 
-impl SignatureError {
-    const ALL: [SignatureError; 7] = [
-        SignatureError::UnknownKey,
-        SignatureError::Invalid,
-        SignatureError::OtherCluster,
-        SignatureError::NoRole,
-        SignatureError::Expired,
-        SignatureError::OtherRequest,
-        SignatureError::Repeated,
-    ];
-
-    pub(crate) fn from_number(number: u64) -> Result<SignatureError, DecodeError> {
-        let known = SignatureError::ALL.into_iter().find(|error| *error as u64 == number);
-        known.ok_or_else(|| fail(format!("error {number} of a signature is not known to this version")))
-    }
-}
-
-/// Whether this key has signed this text.
+/// Returns whether `signature` is a valid Ed25519 signature of `text` under `public_key`.
 pub fn verify_signature(public_key: &[u8; 32], text: &str, signature: &[u8; 64]) -> bool {
     UnparsedPublicKey::new(&ED25519, public_key).verify(text.as_bytes(), signature).is_ok()
 }
 
+/// `SignedText` with its `data` left as text. Going through `serde_json::Value` would make `apply` depend on serde_json's features.
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields, expecting = "an object")]
+struct RawSignedText<'a> {
+    purpose: String,
+    cluster: String,
+    by: String,
+    machine: String,
+    id: String,
+    #[serde(borrow)]
+    proposal: RawProposal<'a>,
+    key: String,
+    until_ms: u64,
+}
+
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields, expecting = "an object")]
+struct RawProposal<'a> {
+    event: Option<String>,
+    to: Option<String>,
+    force: Option<String>,
+    #[serde(borrow)]
+    data: Option<&'a RawValue>,
+    expect: Option<Expect>,
+}
+
 impl SignedProposal {
-    /// Parses and validates the JSON text of this signed proposal. Does not verify the proposal's signature.
+    /// Parses and validates the signed text. Does not verify the signature.
     ///
     /// # Errors
-    /// If the text is too long, is malformed, or contains an invalid proposal.
+    /// Fails if the text is too long, is not a [`SignedText`](quorate_api::signed::SignedText), or contains an invalid proposal.
     pub fn parse(&self) -> Result<Statement, CheckError> {
-        at_most("the signed text", self.text.len(), MAX_SIGNED_BYTES)?;
-        let malformed = |detail: String| CheckError::Malformed { detail: format!("signed text: {detail}") };
-        let text: SignedText =
-            serde_json::from_str(&self.text).map_err(|error| malformed(error.to_string()))?;
-        let SignedText { purpose, cluster, by, machine, id, proposal, key, until_ms } = text;
+        const WHAT: &str = "signed text";
+        at_most(WHAT, self.text.len(), MAX_SIGNED_BYTES)?;
+        let RawSignedText { purpose, cluster, by, machine, id, proposal, key, until_ms } =
+            serde_json::from_str(&self.text).map_err(malformed(WHAT))?;
         if purpose != PURPOSE {
-            return Err(malformed(format!("`purpose` must be {PURPOSE:?}")));
+            return Err(malformed(WHAT)(format!("`purpose` must be {PURPOSE:?}")));
         }
-        check_key(&key).map_err(|why| malformed(format!("invalid `key`: {why}")))?;
-        let proposal = ProposeCommand::from_request(machine, id, proposal);
-        let proposal =
-            proposal.ok_or_else(|| malformed("name an event or a target state, and not both".to_owned()))?;
-        if matches!(proposal.trigger, Trigger::Force(_)) {
-            return Err(malformed("`force` is not possible in a signed proposal".to_owned()));
-        }
+        check_key(&key).map_err(malformed("signed text: invalid `key`"))?;
+        let trigger = match (proposal.event, proposal.to, proposal.force) {
+            (_, _, Some(_)) => return Err(malformed(WHAT)("a signed proposal cannot use `force`")),
+            (Some(event), None, None) => Trigger::Event(event),
+            (None, Some(state), None) => Trigger::State(state),
+            _ => return Err(malformed(WHAT)("exactly one of `event` and `to` is required")),
+        };
+        let (data, expect) = (proposal.data.map(|data| data.get().to_owned()), proposal.expect.unwrap_or_default());
+        let proposal = ProposeCommand { machine, id, trigger, data, expect, roles: None };
         proposal.check()?;
         Ok(Statement { by, cluster, key, until_ms, proposal })
     }

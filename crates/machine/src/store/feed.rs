@@ -1,31 +1,31 @@
 //! The feed: the newest changes of all machines as events, in log order. It is part of the replicated state and of snapshots, so a reader can
 //! continue on any node and after a restart. The oldest events are evicted when the feed is full; a reader that needs them gets an error.
 
-use std::collections::VecDeque;
-use std::sync::Arc;
+use std::collections::{VecDeque};
+use std::sync::{Arc};
 
 use quorate_api::feed::{EventFilter, Place};
 use quorate_api::history::{HistoryKind, HistoryRecord};
-use quorate_replica::state_machine::{Context, DecodeError};
+use quorate_definition::{Definition};
+use quorate_replica::state_machine::{Context};
 
-use crate::definition::Definition;
-use crate::instance::{Cause, Instance, RecordMeta, TransitionRecord, put_stamp, record, take_stamp};
-use crate::wire::{fail, put_bytes, put_varint, take_text, take_varint};
+use crate::store::instance::{history_record, Cause, Instance, RecordMeta, TransitionRecord};
 
-/// One change of an instance or a machine, as the feed stores it. A clone is cheap.
+/// One change to an instance or a machine. Cloning is cheap.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct FeedEvent {
-    sub: u32,
+    /// Orders the events of one log entry. Assigned by `Feed::push`.
+    pub(crate) sub: u32,
     /// The name of the machine.
     pub machine: Arc<str>,
-    /// The instance; empty if the event is about the machine itself.
+    /// The id of the instance, or empty if the event is about the machine itself.
     pub id: Arc<str>,
-    kind: EventKind,
-    /// Three names that describe a transition: its event, its source state and its target state.
-    names: [Option<Arc<str>>; 3],
-    revision: u64,
-    version: u64,
-    meta: RecordMeta,
+    pub(crate) kind: EventKind,
+    /// The event, source state and target state of a transition.
+    pub(crate) names: [Option<Arc<str>>; 3],
+    pub(crate) revision: u64,
+    pub(crate) version: u64,
+    pub(crate) meta: RecordMeta,
 }
 
 /// The kinds of events. Snapshots store kinds by number, so add new kinds at the end.
@@ -40,22 +40,12 @@ pub(crate) enum EventKind {
     Defined,
 }
 
-const KINDS: [EventKind; 7] = [
-    EventKind::Created,
-    EventKind::Committed,
-    EventKind::TimedOut,
-    EventKind::Forced,
-    EventKind::Migrated,
-    EventKind::Deleted,
-    EventKind::Defined,
-];
-
 /// One page of events from the feed.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct FeedPage {
     /// The events that match the reader's filter, oldest first.
     pub events: Vec<FeedEvent>,
-    /// The position in the event feed up to which the scan for this page went. The next page starts after this position.
+    /// The position up to which the feed was scanned. Pass it to read the next page.
     pub through: Place,
 }
 
@@ -68,14 +58,14 @@ pub(crate) struct Feed {
     pub(crate) skipped: usize,
     /// The estimated memory usage of the events in the feed, in bytes.
     bytes: usize,
-    /// The position of the newest evicted event. If no event was evicted yet, the start of the feed. `None` until the feed is enabled.
+    /// The position of the newest evicted event. If no event was evicted yet, the start of the feed. `None` until the first entry is applied.
     pub(crate) start: Option<Place>,
     /// The time at which the feed began. If a cluster is deleted and created again with the same name, this time tells the two feeds apart.
     pub(crate) created_ms: u64,
 }
 
 impl Feed {
-    /// Starts the feed at the first log entry.
+    /// Starts the feed if this is the first entry to be applied.
     pub(crate) fn begin(&mut self, context: &Context) {
         if self.start.is_none() {
             self.start = Some(Place { index: context.entry.index.0, sub: 0 });
@@ -88,9 +78,9 @@ impl Feed {
         self.chunks.back().and_then(|chunk| chunk.last()).map(FeedEvent::place).or(self.start)
     }
 
-    fn push(&mut self, mut event: FeedEvent) {
+    pub(crate) fn push(&mut self, mut event: FeedEvent) {
         let Some(end) = self.end() else { return };
-        event.sub = if end.index == event.meta.index { end.sub + 1 } else { 0 };
+        event.sub = if end.index == event.meta.index { end.sub.saturating_add(1) } else { 0 };
         self.bytes += event.bytes();
         match self.chunks.back_mut().filter(|chunk| chunk.len() < MAX_CHUNK_LEN) {
             Some(chunk) => Arc::make_mut(chunk).push(event),
@@ -191,7 +181,7 @@ impl Feed {
         }
     }
 
-    fn iter(&self) -> impl Iterator<Item = &FeedEvent> {
+    pub(crate) fn iter(&self) -> impl Iterator<Item = &FeedEvent> {
         self.chunks.iter().flat_map(|chunk| chunk.iter()).skip(self.skipped)
     }
 
@@ -203,49 +193,6 @@ impl Feed {
         events.skip_while(move |event| event.place() <= place)
     }
 
-    /// Encodes the feed as snapshot records: first a header, then all events. `None` if the cluster has no feed yet.
-    pub(crate) fn encode(&self) -> Option<impl Iterator<Item = Vec<u8>>> {
-        let start = self.start?;
-        let mut first = Vec::new();
-        put_varint(&mut first, start.index);
-        put_varint(&mut first, u64::from(start.sub));
-        put_varint(&mut first, self.created_ms);
-        let mut events = self.iter().peekable();
-        let parts = std::iter::from_fn(move || {
-            events.peek()?;
-            let (mut part, mut names) = (Vec::new(), Names::default());
-            while part.len() < PART_BYTES
-                && let Some(event) = events.next()
-            {
-                event.encode(&mut part, &mut names);
-            }
-            Some(part)
-        });
-        Some(std::iter::once(first).chain(parts))
-    }
-
-    /// Reads one snapshot record that `encode` has written.
-    pub(crate) fn restore(&mut self, mut part: &[u8]) -> Result<(), DecodeError> {
-        let rest = &mut part;
-        if self.start.is_none() {
-            let (index, sub) = (take_varint(rest)?, take_varint(rest)?);
-            let sub = u32::try_from(sub).map_err(|_| fail("a place in the feed is too large"))?;
-            (self.start, self.created_ms) = (Some(Place { index, sub }), take_varint(rest)?);
-        }
-        let mut names = Names::default();
-        while !rest.is_empty() {
-            let event = FeedEvent::decode(rest, &mut names)?;
-            let place = event.place();
-            if self.end() >= Some(place) {
-                return Err(fail("the feed is not in the order of the log"));
-            }
-            self.push(event);
-            if self.end() != Some(place) {
-                return Err(fail("the feed has a gap"));
-            }
-        }
-        Ok(())
-    }
 }
 
 impl FeedEvent {
@@ -264,7 +211,7 @@ impl FeedEvent {
         fits(machine, &self.machine) && fits(id, &self.id) && fits(state, to)
     }
 
-    /// The event as a record of a history.
+    /// Returns the event as a history record.
     pub fn record(&self) -> HistoryRecord<String> {
         let [event, from, to] =
             self.names.each_ref().map(|name| name.as_deref().unwrap_or_default().to_owned());
@@ -277,66 +224,16 @@ impl FeedEvent {
             EventKind::Deleted => HistoryKind::Deleted { from },
             EventKind::Defined => HistoryKind::Defined,
         };
-        record(what, self.revision, self.version, &self.meta)
+        history_record(what, self.revision, self.version, &self.meta)
     }
 
     fn bytes(&self) -> usize {
         EVENT_BYTES + self.id.len() + self.meta.bytes()
     }
 
-    fn encode(&self, out: &mut Vec<u8>, names: &mut Names) {
-        out.push(self.kind as u8);
-        names.encode(out, Some(&self.machine));
-        self.names.iter().for_each(|name| names.encode(out, name.as_ref()));
-        put_bytes(out, self.id.as_bytes());
-        for number in [u64::from(self.sub), self.revision, self.version] {
-            put_varint(out, number);
-        }
-        put_stamp(out, &self.meta);
-    }
-
-    fn decode(rest: &mut &[u8], names: &mut Names) -> Result<FeedEvent, DecodeError> {
-        let kind = take_varint(rest)?;
-        let kind = usize::try_from(kind).ok().and_then(|kind| KINDS.get(kind)).copied();
-        let kind = kind.ok_or_else(|| fail("an event of a kind that is not known to this version"))?;
-        let machine = names.decode(rest)?.ok_or_else(|| fail("an event without a machine"))?;
-        let names = [names.decode(rest)?, names.decode(rest)?, names.decode(rest)?];
-        let id = take_text(rest)?.into();
-        let sub = u32::try_from(take_varint(rest)?).map_err(|_| fail("a place in the feed is too large"))?;
-        let (revision, version) = (take_varint(rest)?, take_varint(rest)?);
-        Ok(FeedEvent { sub, machine, id, kind, names, revision, version, meta: take_stamp(rest)? })
-    }
-}
-
-/// The string table of one snapshot record. A name is written in full once, and later as its number. The number 0 means no name.
-#[derive(Default)]
-struct Names(Vec<Arc<str>>);
-
-impl Names {
-    fn encode(&mut self, out: &mut Vec<u8>, name: Option<&Arc<str>>) {
-        let Some(name) = name else { return put_varint(out, 0) };
-        let known = self.0.iter().position(|known| known == name);
-        put_varint(out, known.unwrap_or(self.0.len()) as u64 + 1);
-        if known.is_none() {
-            put_bytes(out, name.as_bytes());
-            self.0.push(Arc::clone(name));
-        }
-    }
-
-    fn decode(&mut self, rest: &mut &[u8]) -> Result<Option<Arc<str>>, DecodeError> {
-        let number = usize::try_from(take_varint(rest)?).unwrap_or(usize::MAX);
-        let Some(place) = number.checked_sub(1) else { return Ok(None) };
-        if place == self.0.len() {
-            self.0.push(take_text(rest)?.into());
-        }
-        let name = self.0.get(place).cloned().ok_or_else(|| fail("an event with an unknown name"))?;
-        Ok(Some(name))
-    }
 }
 
 /// The maximum number of events in a chunk. Copying a chunk takes a few microseconds.
 const MAX_CHUNK_LEN: usize = 256;
-/// Events are added to a snapshot record until it reaches this size, in bytes.
-const PART_BYTES: usize = 64 << 10;
 /// The estimated memory of an event without its strings, in bytes.
 const EVENT_BYTES: usize = 200;

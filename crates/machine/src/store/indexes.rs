@@ -2,12 +2,13 @@
 //! groups by. The indexes are computed from the instances, so snapshots do not contain them.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::ops::Bound;
-use std::sync::Arc;
+use std::ops::{Bound};
+use std::sync::{Arc};
 
-use crate::data::Data;
-use crate::definition::{Definition, StateId};
-use crate::instance::Instance;
+use quorate_definition::expr::{Data};
+use quorate_definition::{Definition, StateId};
+
+use crate::store::instance::{Instance};
 
 /// Secondary indexes of all instances, to find the next timeout, the oldest instance of a state, and the counts for state limits.
 #[derive(Clone, Debug, Default)]
@@ -76,7 +77,7 @@ impl Indexes {
         }
         let key = (Arc::clone(&machine), instance.version, instance.state);
         let by_age = self.by_age.get_mut(&key).expect("the instance was added");
-        assert!(by_age.remove(&(instance.since_ms, Arc::clone(id))), "it was added with this time");
+        assert!(by_age.remove(&(instance.since_ms, Arc::clone(id))), "the instance was indexed");
         if let Some(at_ms) = instance.deadline_ms {
             self.by_deadline.remove(&(at_ms, Arc::clone(id), machine));
         }

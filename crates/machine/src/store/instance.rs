@@ -1,20 +1,18 @@
 //! One instance: its state and its history.
 
-use std::collections::VecDeque;
-use std::sync::Arc;
+use std::collections::{VecDeque};
+use std::sync::{Arc};
 
 use quorate_api::history::{HistoryKind, HistoryRecord};
-use quorate_api::outcome::RejectionCode;
-use quorate_replica::state_machine::{Context, DecodeError};
+use quorate_api::outcome::{RejectionCode};
+use quorate_definition::expr::{Data};
+use quorate_definition::{StateId, field};
+use quorate_replica::state_machine::{Context};
 
-use crate::command::Trigger;
-use crate::data::Data;
-use crate::definition::StateId;
-use crate::fields;
-use crate::limits::Limits;
-use crate::request_text::format_request_id;
-use crate::signed::{SignedProposal, SignedRecord};
-use crate::wire::{exactly, fail, put_bytes, put_varint, take_bytes, take_text, take_varint};
+use crate::command::signed::{SignedRecord};
+use crate::command::{Trigger};
+use crate::limits::{Limits};
+use crate::store::request_id::{format_request_id};
 
 /// One instance of a machine. To save memory, it refers to states and events by their positions in the definition, not by name.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -25,13 +23,13 @@ pub(crate) struct Instance {
     /// The revision of the instance. It is 1 for a new instance, and each transition adds 1.
     pub(crate) revision: u64,
     pub(crate) created_ms: u64,
-    /// The time at which the instance entered its state, in milliseconds since 1970.
+    /// The time at which the instance entered its state, in milliseconds since the Unix epoch.
     pub(crate) since_ms: u64,
     /// The time from which the timeout or retention period counts. It differs from `since_ms` only if a migration started the timer.
     pub(crate) timer_ms: u64,
     /// The values of the fields that the definition declares.
     pub(crate) context: Box<[Data]>,
-    /// The time at which the instance must leave its state, in milliseconds since 1970.
+    /// The time at which the instance must leave its state, in milliseconds since the Unix epoch.
     pub(crate) deadline_ms: Option<u64>,
     /// The recent transitions, oldest first. Invariant: never empty. Their revisions are consecutive and end at `revision`.
     pub(crate) transitions: VecDeque<TransitionRecord>,
@@ -65,7 +63,7 @@ pub(crate) struct MigratingInstance {
 pub(crate) enum Deadline {
     /// The deadline is unchanged, because the instance stays in its state without entering it again.
     Unchanged,
-    /// The new deadline, in milliseconds since 1970. `None`: the new state has no timeout.
+    /// The new deadline, in milliseconds since the Unix epoch. `None`: the new state has no timeout.
     New(Option<u64>),
 }
 
@@ -151,54 +149,7 @@ impl RecordMeta {
     }
 }
 
-pub(crate) fn put_stamp(out: &mut Vec<u8>, meta: &RecordMeta) {
-    put_varint(out, meta.time_ms);
-    put_varint(out, meta.index);
-    put_varint(out, meta.term);
-    let parts = meta.details.as_deref().map(|details| [&details.actor, &details.request_id, &details.data]);
-    let parts = parts.unwrap_or([&None, &None, &None]);
-    let present = parts.iter().enumerate().map(|(bit, part)| u8::from(part.is_some()) << bit);
-    let signed = meta.details.as_deref().and_then(|details| details.signed.as_deref());
-    out.push(present.sum::<u8>() | if signed.is_some() { SIGNED } else { 0 });
-    for part in parts.into_iter().flatten() {
-        put_bytes(out, part.as_bytes());
-    }
-    if let Some(SignedRecord { proposal, public_key }) = signed {
-        put_bytes(out, proposal.text.as_bytes());
-        put_bytes(out, &proposal.signature);
-        put_bytes(out, public_key);
-    }
-}
-
-pub(crate) fn take_stamp(rest: &mut &[u8]) -> Result<RecordMeta, DecodeError> {
-    let (time_ms, index, term) = (take_varint(rest)?, take_varint(rest)?, take_varint(rest)?);
-    let Some((present, after)) = rest.split_first() else { return Err(fail("a record ends early")) };
-    *rest = after;
-    if *present > 0b111 | SIGNED {
-        return Err(fail("a record with parts that are not known to this version"));
-    }
-    let mut part = |bit: u8| -> Result<Option<String>, DecodeError> {
-        let there = present & (1 << bit) != 0;
-        if there { Ok(Some(take_text(rest)?.to_owned())) } else { Ok(None) }
-    };
-    let (actor, request_id, data) = (part(0)?, part(1)?, part(2)?);
-    let signed = if present & SIGNED == 0 {
-        None
-    } else {
-        let text = take_text(rest)?.to_owned();
-        let signature = exactly(take_bytes(rest)?, "a signature")?;
-        let public_key = exactly(take_bytes(rest)?, "a public key")?;
-        Some(SignedRecord { proposal: SignedProposal { text, signature }, public_key })
-    };
-    let details = RequestDetails { actor, request_id, data, signed: signed.map(Box::new) };
-    let details = (*present != 0).then(|| Arc::new(details));
-    Ok(RecordMeta { time_ms, index, term, details })
-}
-
-/// Marks a record with a signed proposal (from feature level 2 on).
-const SIGNED: u8 = 0b1000;
-
-pub(crate) fn record(
+pub(crate) fn history_record(
     what: HistoryKind,
     revision: u64,
     version: u64,
@@ -247,7 +198,9 @@ impl Instance {
     pub(crate) fn restore(mut self) -> Option<Instance> {
         let last = self.transitions.back()?;
         let kept = u64::try_from(self.transitions.len()).ok()?;
-        if last.to != self.state || self.revision < kept {
+        // The bound on the counters keeps them from overflowing later.
+        let in_range = self.revision.max(self.evicted_rejections) <= u64::MAX / 2;
+        if (last.version, last.to) != (self.version, self.state) || self.revision < kept || !in_range {
             return None;
         }
         let transitions = self.transitions.iter().map(|record| record.meta.bytes()).sum::<usize>();
@@ -330,12 +283,12 @@ impl Instance {
     /// The estimated memory of the instance, in bytes.
     pub(crate) fn size(&self) -> u64 {
         let records = TRANSITION_BYTES * self.transitions.len() + REJECTION_BYTES * self.rejections.len();
-        (INSTANCE_BYTES + fields::bytes(&self.context) + records + self.bytes) as u64
+        (INSTANCE_BYTES + field::bytes(&self.context) + records + self.bytes) as u64
     }
 
     /// The last transition.
     pub(crate) fn last_transition(&self) -> &TransitionRecord {
-        self.transitions.back().expect("an instance keeps at least its newest move")
+        self.transitions.back().expect("an instance keeps at least its last transition")
     }
 
     /// The oldest revision that is still kept.
@@ -354,7 +307,7 @@ impl Instance {
             let oldest_rejection = self.rejections.front().map(|record| record.meta.index);
             match (oldest_transition, oldest_rejection) {
                 (None, None) => return,
-                (Some(moved), Some(refused)) if refused < moved => self.evict_rejection(),
+                (Some(transition), Some(rejection)) if rejection < transition => self.evict_rejection(),
                 (None, Some(_)) => self.evict_rejection(),
                 (Some(_), _) => self.evict_transition(),
             }

@@ -1,11 +1,12 @@
 //! One machine of the registry: its versions, its instances and the counts of its states.
 
-use std::collections::BTreeMap;
-use std::sync::Arc;
+use std::collections::{BTreeMap};
+use std::sync::{Arc};
 
-use crate::definition::{Definition, StateId};
-use crate::instance::Instance;
-use quorate_replica::shared_map::SharedMap;
+use quorate_definition::{Definition, StateId};
+use quorate_replica::shared_map::{SharedMap};
+
+use crate::store::instance::{Instance};
 
 /// One machine: its versions and its instances.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
@@ -28,7 +29,7 @@ impl Machine {
 
     /// The definition of an instance.
     pub(crate) fn definition_of(&self, instance: &Instance) -> &Arc<Definition> {
-        self.versions.get(&instance.version).expect("an instance's version stays for ever")
+        self.versions.get(&instance.version).expect("versions are never removed")
     }
 
     /// The number of instances.
@@ -46,7 +47,7 @@ impl Machine {
         let states = self
             .counts
             .get_mut(&version)
-            .expect("each version has its counts from the day it is put in force");
+            .expect("every version has counters");
         let count = &mut states[usize::from(state.0)];
         let total = self.totals.entry(self.versions[&version].shared_state(state)).or_default();
         for count in [count, total] {
@@ -54,5 +55,26 @@ impl Machine {
                 .checked_add_signed(change)
                 .expect("an instance leaves a state only after it entered it");
         }
+    }
+
+    /// Looks up the state name `state` in each version of the machine. Returns the (version, state id) pairs that have instances.
+    pub(crate) fn occupied(&self, state: &str) -> Vec<(u64, StateId)> {
+        let place = |(version, counts): (&u64, &Vec<u64>)| {
+            let state = self.versions.get(version)?.state(state)?;
+            (counts[usize::from(state.0)] > 0).then_some((*version, state))
+        };
+        self.counts.iter().filter_map(place).collect()
+    }
+
+    /// The (version, state) pairs of one version that have instances.
+    pub(crate) fn occupied_in_version(&self, version: u64) -> Vec<(u64, StateId)> {
+        let counts = &self.counts[&version];
+        let used = self.versions[&version].states().filter(|state| counts[usize::from(state.0)] > 0);
+        used.map(|state| (version, state)).collect()
+    }
+
+    /// All (version, state) pairs that have instances.
+    pub(crate) fn all_occupied(&self) -> Vec<(u64, StateId)> {
+        self.versions.keys().flat_map(|version| self.occupied_in_version(*version)).collect()
     }
 }

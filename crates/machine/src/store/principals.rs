@@ -1,16 +1,15 @@
-//! The table of principals: the users and programs that may use the cluster, with their roles. It is part of the replicated state, so a revoked token is
-//! refused by all nodes. The table has the SHA-256 of each token, and never the token.
+//! Principals: the users and services that may access the cluster, with their roles.
+//!
+//! They are replicated, so every node refuses a revoked token. Only the SHA-256 of a token is stored.
 
-use std::collections::BTreeMap;
-use std::sync::Arc;
+use std::collections::{BTreeMap};
+use std::sync::{Arc};
 
 use quorate_api::access::{Grant, Role, check_principal, roles_for};
-use quorate_replica::state_machine::DecodeError;
+use quorate_definition::{Hash};
 
-use crate::check_error::CheckError;
-use crate::hash::Hash;
-use crate::table_outcome::TableOutcome;
-use crate::wire::{Fields, Writer, exactly, fail, put_bytes, take_text};
+use crate::command::error::{CheckError};
+use crate::command::table_outcome::{TableOutcome};
 
 /// A user or a program that may access the cluster.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -23,9 +22,6 @@ pub struct Principal {
     pub key: Option<PublicKey>,
 }
 
-/// The maximum size of the id of a cluster, in bytes.
-const MAX_CLUSTER_BYTES: usize = 64;
-
 /// The public key of a principal.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct PublicKey {
@@ -34,22 +30,6 @@ pub struct PublicKey {
     /// The cluster id that proposals signed with this key must contain.
     /// A recovery gives the cluster a new id, but does not change this value, so signers can continue to use the old id.
     pub cluster: String,
-}
-
-impl PublicKey {
-    /// Writes the key as field 4 and the cluster id as field 5.
-    pub(crate) fn encode(&self, writer: &mut Writer<'_>) {
-        writer.bytes(4, &self.bytes).text(5, &self.cluster);
-    }
-
-    pub(crate) fn decode(fields: &mut Fields<'_>) -> Result<Option<PublicKey>, DecodeError> {
-        let Some(bytes) = fields.optional(4) else { return Ok(None) };
-        let cluster = fields.string(5)?;
-        if cluster.len() > MAX_CLUSTER_BYTES {
-            return Err(fail("the id of a cluster is too long"));
-        }
-        Ok(Some(PublicKey { bytes: exactly(bytes, "a public key")?, cluster }))
-    }
 }
 
 /// A change to the table of principals.
@@ -85,27 +65,6 @@ pub struct Requester {
     pub token: Option<Hash>,
     /// Whether the settings name an operator (`access.operators`). If so, the table does not need one.
     pub has_static_operator: bool,
-}
-
-impl Requester {
-    /// Writes the requester as the fields 2 to 4.
-    pub(crate) fn encode(&self, writer: &mut Writer<'_>) {
-        writer.number(2, u64::from(self.has_static_operator));
-        if let Some(name) = &self.name {
-            writer.text(3, name);
-        }
-        if let Some(token) = self.token {
-            writer.bytes(4, &token.0);
-        }
-    }
-
-    pub(crate) fn decode(fields: &mut Fields<'_>) -> Result<Requester, DecodeError> {
-        Ok(Requester {
-            has_static_operator: fields.number(2)? > 0,
-            name: fields.optional_string(3)?,
-            token: fields.optional(4).map(Hash::read).transpose()?,
-        })
-    }
 }
 
 impl Principal {
@@ -154,8 +113,9 @@ impl Principals {
         self.iter().any(|(name, principal)| name != except && principal.is_operator())
     }
 
-    /// Why `requester` may not make this change now, if it may not. This must run in `apply`: two changes that are each harmless can together empty
-    /// the table, and an empty table makes every client certificate an operator.
+    /// Returns why `requester` may not make this change, if so.
+    ///
+    /// This must run in `apply`: two changes that are harmless alone can together empty the table, which makes every client certificate an operator.
     pub(crate) fn authorize(&self, change: &AccessChange, requester: &Requester) -> Option<TableOutcome> {
         let is_open = self.is_empty() && !requester.has_static_operator;
         if let Some(name) = &requester.name {
@@ -220,65 +180,37 @@ impl Principals {
         }
     }
 
-    /// Restores a principal from a snapshot.
-    pub(crate) fn restore(&mut self, name: &str, principal: Principal) -> Result<(), DecodeError> {
-        let add = AccessChange::Add { name: name.to_owned(), principal };
-        add.check().map_err(|error| fail(error.to_string()))?;
-        let is_new = self.get(name).is_none() && self.apply(add, usize::MAX) == TableOutcome::Done;
-        if is_new { Ok(()) } else { Err(fail("a principal or its token is there twice")) }
+    /// Adds a principal from a snapshot. Returns `false` if it is invalid, or if its name or token is taken.
+    pub(crate) fn restore(&mut self, name: String, principal: Principal) -> bool {
+        let is_new = self.get(&name).is_none();
+        let add = AccessChange::Add { name, principal };
+        is_new && add.check().is_ok() && self.apply(add, usize::MAX) == TableOutcome::Done
     }
 }
 
 impl AccessChange {
     /// Validates the name and the roles of the principal.
     pub(crate) fn check(&self) -> Result<(), CheckError> {
-        let malformed = |detail| CheckError::Malformed { detail };
+        let invalid = |detail| CheckError::Malformed { detail };
         match self {
             AccessChange::Revoke { name } | AccessChange::Key { name, .. } => {
-                check_principal(name).map_err(malformed)
+                check_principal(name).map_err(invalid)
             }
             AccessChange::Add { name, principal } => {
-                check_principal(name).map_err(malformed)?;
+                check_principal(name).map_err(invalid)?;
                 let grants = &principal.grants;
                 if grants.is_empty() || grants.len() > MAX_GRANTS {
-                    let detail = format!("{} roles: a principal has 1 to {MAX_GRANTS}", grants.len());
-                    return Err(malformed(detail));
+                    let detail = format!("a principal must have 1 to {MAX_GRANTS} roles, found {}", grants.len());
+                    return Err(invalid(detail));
                 }
                 grants.iter().try_for_each(|grant| match grant.to_string().parse::<Grant>() {
                     Ok(read) if read == *grant => Ok(()),
-                    Ok(_) => Err(malformed(format!("the role {grant} is ambiguous"))),
-                    Err(detail) => Err(malformed(detail)),
+                    Ok(_) => Err(invalid(format!("ambiguous role {grant}"))),
+                    Err(detail) => Err(invalid(detail)),
                 })
             }
         }
     }
-}
-
-/// Writes a principal: field 1 is the name, field 2 the roles, field 3 the hash of the token, fields 4 and 5 the public key.
-pub(crate) fn encode(writer: &mut Writer<'_>, name: &str, principal: &Principal) {
-    let mut grants = Vec::new();
-    principal.grants.iter().for_each(|grant| put_bytes(&mut grants, grant.to_string().as_bytes()));
-    writer.text(1, name).bytes(2, &grants);
-    if let Some(token) = principal.token {
-        writer.bytes(3, &token.0);
-    }
-    if let Some(key) = &principal.key {
-        key.encode(writer);
-    }
-}
-
-/// Reads a principal and its name.
-pub(crate) fn decode(fields: &mut Fields<'_>) -> Result<(String, Principal), DecodeError> {
-    let (name, mut rest) = (fields.string(1)?, fields.bytes(2)?);
-    let mut grants = Vec::new();
-    while !rest.is_empty() {
-        if grants.len() == MAX_GRANTS {
-            return Err(fail("a principal has too many roles"));
-        }
-        grants.push(take_text(&mut rest)?.parse().map_err(|what: String| fail(what))?);
-    }
-    let token = fields.optional(3).map(Hash::read).transpose()?;
-    Ok((name, Principal { token, grants, key: PublicKey::decode(fields)? }))
 }
 
 /// The maximum number of roles of one principal.

@@ -1,35 +1,34 @@
-//! Read-only queries on the `Registry`, which holds all machines and their instances. The queries return the types that the HTTP interface uses.
+//! Read-only queries. They return the types of the HTTP API.
 
-use std::ops::Bound;
-use std::sync::Arc;
+use std::ops::{Bound};
+use std::sync::{Arc};
 
-use quorate_api::definition::MachineSummary;
+use quorate_api::definition::{MachineSummary};
 use quorate_api::feed::{EventFilter, Place};
 use quorate_api::history::{HistoryKind, HistoryPage, HistoryRecord};
 use quorate_api::instance::{Count, InstanceSummary};
+use quorate_definition::meter::{Meter};
+use quorate_definition::{BUILT_IN, Definition, StateId, did_you_mean, field};
 
-use crate::agenda::AgeKey;
-use crate::command::Trigger;
-use crate::condition::Condition;
-use crate::definition::{BUILT_IN, Definition, StateId};
-use crate::feed::FeedPage;
-use crate::fields;
-use crate::instance::{Cause, Instance, RejectionRecord, TransitionRecord, record};
-use crate::machine::Machine;
-use crate::meter::Meter;
-use crate::registry::Registry;
-use crate::suggest::did_you_mean;
+use crate::apply::condition::{Condition};
+use crate::command::{Trigger};
+use crate::registry::{Registry};
+use crate::store::describe::{MAX_SUGGESTION_CANDIDATES};
+use crate::store::feed::{FeedPage};
+use crate::store::indexes::{AgeKey};
+use crate::store::instance::{history_record, Cause, Instance, RejectionRecord, TransitionRecord};
+use crate::store::machine::{Machine};
 
 /// Selects the instances that a list query returns.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct Filter {
     /// Only instances in this state.
     pub state: Option<String>,
-    /// Only instances that entered their state at or before this time, in milliseconds since 1970.
+    /// Only instances that entered their state at or before this time, in milliseconds since the Unix epoch.
     pub before_ms: Option<u64>,
     /// Only instances that satisfy this [expression](https://cel.dev), as in `ctx.amount > 100`.
     pub condition: Option<String>,
-    /// The value of `now` in `condition`, in milliseconds since 1970.
+    /// The value of `now` in `condition`, in milliseconds since the Unix epoch.
     pub now_ms: u64,
 }
 
@@ -37,10 +36,10 @@ pub struct Filter {
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
 pub enum QueryError {
     /// The feed no longer keeps the events after the requested position.
-    #[error("the events after this position are no longer kept")]
+    #[error("the events after this position are no longer retained")]
     Gone,
     /// No machine has this name.
-    #[error("no machine is called {machine:?}{}", hint(.suggestion.as_ref()))]
+    #[error("machine {machine:?} not found{}", hint(.suggestion.as_ref()))]
     MachineNotFound {
         /// The requested machine name.
         machine: String,
@@ -48,7 +47,7 @@ pub enum QueryError {
         suggestion: Option<String>,
     },
     /// The machine does not have this version.
-    #[error("machine {machine:?} has no version {version}; the newest is {latest}")]
+    #[error("machine {machine:?} has no version {version}; the latest is {latest}")]
     UnknownVersion {
         /// The name of the machine.
         machine: String,
@@ -58,7 +57,7 @@ pub enum QueryError {
         latest: u64,
     },
     /// The machine has no instance with this id.
-    #[error("machine {machine:?} has no instance {id:?}")]
+    #[error("instance {id:?} not found in machine {machine:?}")]
     InstanceNotFound {
         /// The name of the machine.
         machine: String,
@@ -76,13 +75,13 @@ pub enum QueryError {
         suggestion: Option<String>,
     },
     /// The `where` expression of a list query is invalid.
-    #[error("where: {what}")]
+    #[error("invalid `where` expression: {what}")]
     Condition {
         /// The error message.
         what: String,
     },
     /// The history no longer has this revision.
-    #[error("revision {from} is compacted: the oldest that is kept is {oldest_revision}")]
+    #[error("revision {from} has been compacted; the oldest available revision is {oldest_revision}")]
     Compacted {
         /// The first revision of the instance's history that the query asked for.
         from: u64,
@@ -137,20 +136,6 @@ impl Registry {
         })
     }
 
-    /// The events that lead out of a state, in byte order.
-    ///
-    /// # Errors
-    /// If the machine, the version or the state does not exist.
-    pub fn allowed(&self, machine: &str, version: u64, state: &str) -> Result<Vec<String>, QueryError> {
-        let definition = self.definition(machine, Some(version))?;
-        let id = definition.state(state).ok_or_else(|| QueryError::UnknownState {
-            machine: machine.to_owned(),
-            state: state.to_owned(),
-            suggestion: None,
-        })?;
-        Ok(definition.allowed(id).map(str::to_owned).collect())
-    }
-
     /// Returns the current state and context of an instance.
     ///
     /// # Errors
@@ -167,7 +152,7 @@ impl Registry {
             revision: instance.revision,
             version: instance.version,
             allowed: definition.allowed(instance.state).map(str::to_owned).collect(),
-            context: fields::to_json(definition.context(), &instance.context),
+            context: field::to_json(definition.context(), &instance.context),
             deadline_ms: instance.deadline_ms,
             created_ms: instance.created_ms,
             since_ms: instance.since_ms,
@@ -194,7 +179,9 @@ impl Registry {
             found.check_state(state)?;
         }
         let condition = Condition::new(filter.condition.as_deref(), found, filter.now_ms, &Meter::default());
-        let mut condition = condition.map_err(|what| QueryError::Condition { what })?;
+        let mut condition = condition.map_err(|error| {
+            QueryError::Condition { what: error.describe(filter.condition.as_deref().unwrap_or_default()) }
+        })?;
         let meter = Meter::new(MAX_LIST_SCAN);
         let by_age = filter.before_ms.map(|before_ms| self.by_age(found, filter, before_ms, after));
         let by_id = found.instances.after(after).map(|(id, instance)| (id.to_string(), id, instance));
@@ -253,7 +240,7 @@ impl Registry {
         })
     }
 
-    /// The number of instances in each state. The registry keeps these numbers, so this does not look at the instances.
+    /// Returns the number of instances in each state, from counters rather than by a scan.
     ///
     /// # Errors
     /// If the machine does not exist.
@@ -321,9 +308,9 @@ impl Registry {
         let expected = |rejection: &&RejectionRecord| from_revision.is_none() || rejection.revision >= from;
         let mut rejections = instance.rejections.iter().filter(expected).peekable();
         let (mut bytes, mut counted) = (0, 0);
-        for (revision, moved) in transitions {
+        for (revision, transition) in transitions {
             while let Some(rejection) = rejections.next_if(|rejection| rejection.revision < revision) {
-                page.records.push(refused(found, rejection));
+                page.records.push(rejection_record(found, rejection));
             }
             let data_bytes = |record: &HistoryRecord<String>| {
                 let signed = record.signed.as_ref().map_or(0, |proof| proof.text.len());
@@ -335,16 +322,16 @@ impl Registry {
                 page.next = Some(revision);
                 return Ok(page);
             }
-            page.records.push(transition_record(found, moved, revision));
+            page.records.push(transition_record(found, transition, revision));
         }
-        page.records.extend(rejections.map(|rejection| refused(found, rejection)));
+        page.records.extend(rejections.map(|rejection| rejection_record(found, rejection)));
         Ok(page)
     }
 
     pub(crate) fn machine(&self, name: &str) -> Result<&Machine, QueryError> {
         self.machines.get(name).ok_or_else(|| QueryError::MachineNotFound {
             machine: name.to_owned(),
-            suggestion: self.suggest_machine(name).map(str::to_owned),
+            suggestion: did_you_mean(name, self.machines.keys().take(MAX_SUGGESTION_CANDIDATES).map(AsRef::as_ref)).map(str::to_owned),
         })
     }
 
@@ -358,7 +345,7 @@ impl Registry {
 }
 
 impl Registry {
-    /// The time at which the feed began, in milliseconds since 1970. `None`: there is no feed yet.
+    /// Returns when the feed started, in Unix milliseconds, or `None` until the first command is applied.
     pub fn feed_created_ms(&self) -> Option<u64> {
         self.feed.start.map(|_| self.feed.created_ms)
     }
@@ -368,7 +355,7 @@ impl Registry {
         self.feed.start
     }
 
-    /// Counts the events that follow the position `place` in the feed of changes.
+    /// Returns the number of feed events after `place`.
     pub fn feed_len_after(&self, place: Place) -> u64 {
         let chunks = &self.feed.chunks;
         let first = chunks.partition_point(|chunk| chunk.last().is_some_and(|last| last.place() <= place));
@@ -432,17 +419,17 @@ impl Machine {
         Err(QueryError::UnknownState {
             machine: latest.name().to_owned(),
             state: state.to_owned(),
-            suggestion: did_you_mean(state, names).map(str::to_owned),
+            suggestion: did_you_mean(state, names.take(MAX_SUGGESTION_CANDIDATES)).map(str::to_owned),
         })
     }
 
     fn name_of(&self, version: u64, state: StateId) -> String {
-        let definition = self.versions.get(&version).expect("a record's version stays for ever");
+        let definition = self.versions.get(&version).expect("versions are never removed");
         definition.state_name(state).to_owned()
     }
 
     fn event_of(&self, version: u64, event: u16) -> String {
-        let definition = self.versions.get(&version).expect("a record's version stays for ever");
+        let definition = self.versions.get(&version).expect("versions are never removed");
         definition.event_name(event).to_owned()
     }
 }
@@ -457,29 +444,29 @@ pub(crate) fn parse_age_cursor(cursor: &str) -> Option<AgeKey> {
     Some((at_ms.parse().ok()?, id.into()))
 }
 
-fn transition_record(machine: &Machine, moved: &TransitionRecord, revision: u64) -> HistoryRecord<String> {
-    let to = machine.name_of(moved.version, moved.to);
-    let from = || machine.name_of(moved.version, moved.from);
-    let what = match moved.cause {
+fn transition_record(machine: &Machine, transition: &TransitionRecord, revision: u64) -> HistoryRecord<String> {
+    let to = machine.name_of(transition.version, transition.to);
+    let from = || machine.name_of(transition.version, transition.from);
+    let what = match transition.cause {
         Cause::Creation => HistoryKind::Created { to },
         Cause::Event(event) => {
-            HistoryKind::Committed { event: machine.event_of(moved.version, event), from: from(), to }
+            HistoryKind::Committed { event: machine.event_of(transition.version, event), from: from(), to }
         }
         Cause::Timeout => HistoryKind::TimedOut { from: from(), to },
         Cause::Force => HistoryKind::Forced { from: from(), to },
         Cause::Migration => HistoryKind::Migrated { to },
     };
-    record(what, revision, moved.version, &moved.meta)
+    history_record(what, revision, transition.version, &transition.meta)
 }
 
-fn refused(machine: &Machine, rejection: &RejectionRecord) -> HistoryRecord<String> {
+fn rejection_record(machine: &Machine, rejection: &RejectionRecord) -> HistoryRecord<String> {
     let (event, to) = match &rejection.trigger {
         Trigger::Event(name) => (Some(name.clone()), None),
         Trigger::State(name) | Trigger::Force(name) => (None, Some(name.clone())),
     };
     let state = machine.name_of(rejection.version, rejection.state);
     let what = HistoryKind::Rejected { event, to, state, code: rejection.code };
-    record(what, rejection.revision, rejection.version, &rejection.meta)
+    history_record(what, rejection.revision, rejection.version, &rejection.meta)
 }
 
 /// The maximum number of instances that one call of [`Registry::list`] looks at. It is limited because `apply` waits while a read runs.

@@ -1,32 +1,25 @@
 //! The request ids in the history of an instance.
 
-use quorate_replica::request::RequestId;
+use std::fmt::Write as _;
+
+use quorate_replica::request::{RequestId};
 
 /// Formats a request id for the history. A session request becomes `<32 hex digits>:<sequence>`; an idempotency key is used as it is.
 pub(crate) fn format_request_id(request: &RequestId) -> String {
     match request {
         RequestId::Session { session, sequence, .. } => {
-            // This runs for each applied command. Writing the digits by hand is much faster than a format string.
-            let mut text = [b':'; SESSION_DIGITS + 1 + MAX_SEQUENCE_DIGITS];
-            let pairs = text[..SESSION_DIGITS].as_chunks_mut::<2>().0.iter_mut();
-            for (pair, byte) in pairs.zip(session.to_be_bytes()) {
-                *pair = [HEX[usize::from(byte >> 4)], HEX[usize::from(byte & 15)]];
-            }
-            let len = SESSION_DIGITS + 1 + sequence.checked_ilog10().map_or(1, |log| log as usize + 1);
-            let mut rest = *sequence;
-            for digit in text[SESSION_DIGITS + 1..len].iter_mut().rev() {
-                *digit = HEX[(rest % 10) as usize];
-                rest /= 10;
-            }
-            std::str::from_utf8(&text[..len]).expect("digits are text").to_owned()
+            // This runs for every command, and `{:032x}` on a `u128` is slow.
+            let mut digits = [0; 32];
+            hex::encode_to_slice(session.to_be_bytes(), &mut digits).expect("16 bytes are 32 digits");
+            let mut text = String::with_capacity(digits.len() + 1 + MAX_SEQUENCE_DIGITS);
+            text.push_str(std::str::from_utf8(&digits).expect("hex digits are ASCII"));
+            write!(text, ":{sequence}").expect("writing to a string cannot fail");
+            text
         }
         RequestId::Key(key) => String::from_utf8_lossy(key).into_owned(),
     }
 }
 
-const HEX: &[u8; 16] = b"0123456789abcdef";
-/// The length of a session id in hex digits.
-const SESSION_DIGITS: usize = 32;
 /// The maximum number of decimal digits in a sequence number (`u64`).
 const MAX_SEQUENCE_DIGITS: usize = 20;
 
@@ -37,7 +30,7 @@ mod tests {
     use super::format_request_id;
 
     #[test]
-    fn the_digits_are_those_of_a_format_string() {
+    fn formats_sessions_as_hex_and_keys_verbatim() {
         for (session, sequence) in [(0, 0), (0xab, 2), (u128::MAX, u64::MAX), (1 << 127, 10_000)] {
             let request = RequestId::Session { session, sequence, acknowledged: 0 };
             assert_eq!(format_request_id(&request), format!("{session:032x}:{sequence}"));

@@ -1,16 +1,13 @@
-//! The table of webhooks (webhooks): the URLs that receive the events of the [feed](crate::feed), and the delivery progress of each. It is part of the
-//! replicated state, so a new leader continues where the previous leader stopped.
+//! Webhooks and their delivery progress. Both are replicated, so a new leader resumes where the previous one stopped.
 
-use std::collections::BTreeMap;
-use std::sync::Arc;
+use std::collections::{BTreeMap};
+use std::sync::{Arc};
 
 use quorate_api::feed::{EventFilter, Place};
-use quorate_replica::state_machine::DecodeError;
+use quorate_definition::{check_id, check_name};
 
-use crate::check_error::{CheckError, at_most};
-use crate::names::{check_id, check_name};
-use crate::table_outcome::TableOutcome;
-use crate::wire::{Fields, Writer, fail};
+use crate::command::error::{CheckError, at_most, malformed};
+use crate::command::table_outcome::{TableOutcome};
 
 /// A webhook: a URL that receives events of the feed, and its delivery progress.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -79,6 +76,11 @@ impl Webhooks {
         self.0.get(name)
     }
 
+    /// Adds a webhook from a snapshot. Returns `false` if the name is taken.
+    pub(crate) fn restore(&mut self, name: String, webhook: Webhook) -> bool {
+        Arc::make_mut(&mut self.0).insert(name, webhook).is_none()
+    }
+
     /// Applies `change` to the webhook `name`. The change must already be validated. `index` is the log index of the command. `end` is the position
     /// of the newest event in the feed.
     pub(crate) fn apply(
@@ -112,9 +114,8 @@ impl Webhooks {
                 if before.is_none_or(|before| generation < before.moved) {
                     return TableOutcome::Unknown;
                 }
-                let webhook = Arc::make_mut(&mut self.0).get_mut(&name).expect("it was found before");
-                // An old and a new leader may both report how far they have delivered events to this webhook. Keep the higher position, so that
-                // delivery never moves backwards.
+                let webhook = Arc::make_mut(&mut self.0).get_mut(&name).expect("the webhook exists");
+                // An old and a new leader may both report. Delivery must never move backwards.
                 webhook.place = webhook.place.max(place.min(end));
                 if webhook.generation == generation {
                     webhook.error = error;
@@ -124,133 +125,25 @@ impl Webhooks {
         TableOutcome::Done
     }
 
-    /// Restores a webhook from a snapshot.
-    pub(crate) fn restore(&mut self, fields: &mut Fields<'_>) -> Result<(), DecodeError> {
-        let name = fields.string(1)?;
-        let webhook = Webhook {
-            url: fields.string(2)?,
-            filter: decode_filter(fields)?,
-            place: decode_place(fields)?.ok_or_else(|| fail("a webhook has no place"))?,
-            is_paused: fields.number(8)? > 0,
-            cluster: decode_cluster(fields)?,
-            generation: fields.number(10)?,
-            error: fields.optional_string(11)?,
-            moved: fields.number(12)?,
-        };
-        match Arc::make_mut(&mut self.0).insert(name, webhook) {
-            None => Ok(()),
-            Some(_) => Err(fail("a webhook is there twice")),
-        }
-    }
-}
-
-impl Webhook {
-    /// Writes a webhook into a snapshot.
-    pub(crate) fn encode(&self, writer: &mut Writer<'_>, name: &str) {
-        let Webhook { url, filter, place, is_paused, cluster, generation, moved, error } = self;
-        writer.text(1, name).text(2, url);
-        encode_filter(writer, filter);
-        encode_place(writer, *place);
-        writer.number(8, u64::from(*is_paused)).number(9, u64::from(*cluster)).number(10, *generation);
-        writer.number(12, *moved);
-        if let Some(error) = error {
-            writer.text(11, error);
-        }
-    }
 }
 
 impl WebhookChange {
-    /// Validates the name of the webhook and the fields of the change.
     pub(crate) fn check(&self, name: &str) -> Result<(), CheckError> {
-        let malformed = |what: &str, detail| CheckError::Malformed { detail: format!("{what}: {detail}") };
-        check_name(name).map_err(|detail| malformed("webhook", detail))?;
+        check_name(name).map_err(malformed("webhook"))?;
         match self {
             WebhookChange::Remove => Ok(()),
             WebhookChange::Report { error, .. } => {
-                at_most("the error", error.as_ref().map_or(0, String::len), MAX_WEBHOOK_ERROR_BYTES)
+                at_most("error", error.as_ref().map_or(0, String::len), MAX_WEBHOOK_ERROR_BYTES)
             }
-            WebhookChange::Set { url, filter, .. } => {
-                at_most("the url", url.len(), MAX_URL_BYTES)?;
-                let EventFilter { machine, id, state } = filter;
-                for (what, name) in [("machine", machine), ("state", state)] {
-                    name.as_ref()
-                        .map_or(Ok(()), |name| check_name(name))
-                        .map_err(|why| malformed(what, why))?;
-                }
-                id.as_ref().map_or(Ok(()), |id| check_id(id)).map_err(|why| malformed("id", why))
+            WebhookChange::Set { url, filter: EventFilter { machine, id, state }, .. } => {
+                at_most("url", url.len(), MAX_URL_BYTES)?;
+                machine.as_deref().map_or(Ok(()), check_name).map_err(malformed("machine"))?;
+                state.as_deref().map_or(Ok(()), check_name).map_err(malformed("state"))?;
+                id.as_deref().map_or(Ok(()), check_id).map_err(malformed("id"))
             }
         }
     }
 
-    pub(crate) fn encode(&self, writer: &mut Writer<'_>, name: &str) {
-        writer.text(1, name);
-        match self {
-            WebhookChange::Remove => {}
-            WebhookChange::Set { url, filter, is_paused, cluster, place } => {
-                writer.text(2, url);
-                encode_filter(writer, filter);
-                place.iter().for_each(|place| encode_place(writer, *place));
-                writer.number(8, u64::from(*is_paused)).number(9, u64::from(*cluster));
-            }
-            WebhookChange::Report { generation, place, error } => {
-                encode_place(writer, *place);
-                writer.number(10, *generation);
-                if let Some(error) = error {
-                    writer.text(11, error);
-                }
-            }
-        }
-    }
-
-    /// Decodes a command that changes a webhook. Returns the name of the webhook and the change.
-    pub(crate) fn decode(fields: &mut Fields<'_>) -> Result<(String, WebhookChange), DecodeError> {
-        let name = fields.string(1)?;
-        let change = match (fields.optional_string(2)?, fields.optional_number(10)?) {
-            (None, None) => WebhookChange::Remove,
-            (Some(url), None) => WebhookChange::Set {
-                url,
-                filter: decode_filter(fields)?,
-                place: decode_place(fields)?,
-                is_paused: fields.number(8)? > 0,
-                cluster: decode_cluster(fields)?,
-            },
-            (None, Some(generation)) => WebhookChange::Report {
-                generation,
-                place: decode_place(fields)?.ok_or_else(|| fail("a report has no place"))?,
-                error: fields.optional_string(11)?,
-            },
-            (Some(_), Some(_)) => return Err(fail("a change of a webhook is a report, or not")),
-        };
-        Ok((name, change))
-    }
-}
-
-fn encode_filter(writer: &mut Writer<'_>, filter: &EventFilter) {
-    let EventFilter { machine, id, state } = filter;
-    for (number, text) in [(3, machine), (4, id), (5, state)] {
-        if let Some(text) = text {
-            writer.text(number, text);
-        }
-    }
-}
-
-fn decode_filter(fields: &mut Fields<'_>) -> Result<EventFilter, DecodeError> {
-    let mut text = |number| fields.optional_string(number);
-    Ok(EventFilter { machine: text(3)?, id: text(4)?, state: text(5)? })
-}
-
-fn encode_place(writer: &mut Writer<'_>, place: Place) {
-    writer.number(6, place.index).number(7, u64::from(place.sub));
-}
-
-fn decode_place(fields: &mut Fields<'_>) -> Result<Option<Place>, DecodeError> {
-    let Some(index) = fields.optional_number(6)? else { return Ok(None) };
-    let sub = u32::try_from(fields.number(7)?).map_err(|_| fail("a place in the feed is too large"))?;
-    Ok(Some(Place { index, sub }))
-}
-
-fn decode_cluster(fields: &mut Fields<'_>) -> Result<u32, DecodeError> {
-    u32::try_from(fields.number(9)?).map_err(|_| fail("the number of a cluster is too large"))
 }
 
 /// The maximum number of webhooks.

@@ -1,13 +1,14 @@
-//! The binary form of commands and replies.
+//! The encoding of commands and replies.
 
 use bytes::Bytes;
 use proptest::prelude::*;
-use quorate_api::outcome::{Committed, Created, Ignored, Outcome, Rejection, RejectionCode};
+use quorate_api::outcome::{Committed, Created, Ignored, Outcome, Rejection};
 use quorate_api::proposal::Expect;
+use quorate_api::take::Deleted;
 use quorate_machine::{
-    AccessChange, CheckError, Command, DefineOutcome, Defined, Definition, Hash, InstanceState,
-    MAX_DATA_BYTES, MAX_DEFINITION_BYTES, Principal, ProposeCommand, PublicKey, Reason, Rejected, Reply,
-    SignatureError, SignedProposal, TableChanged, TableOutcome, Trigger,
+    AccessChange, CheckError, Command, DefineOutcome, Defined, Definition, EvalError, EvalErrorKind, EventFilter, FieldError, FieldErrorKind, FieldSource, Hash, InstanceState,
+    MAX_DATA_BYTES, MAX_DEFINITION_BYTES, MAX_TRANSACTION_STEPS, Migrated, Place, Principal, ProposeCommand, PublicKey, Reason, Rejected, Reply, Requester,
+    SignatureError, SignedProposal, TableChanged, TableOutcome, TakeCommand, TakenReply, Transacted, Trigger, Type, WebhookChange,
 };
 use quorate_replica::state_machine::Codec;
 
@@ -31,6 +32,9 @@ fn commands() -> Vec<Command> {
         expect: Expect::default(),
         ..proposal(Trigger::State("Done".to_owned()))
     };
+    let webhook = |change| Command::Webhook { name: "audit".into(), change };
+    let place = Place { index: 3, sub: 1 };
+    let filter = EventFilter { machine: Some("job".into()), id: Some("1".into()), state: Some("Done".into()) };
     vec![
         Command::Define { canonical_json: definition.canonical_json().to_owned(), hash: definition.hash() },
         Command::Create { machine: "job".to_owned(), id: "ä".to_owned(), context: None },
@@ -47,17 +51,60 @@ fn commands() -> Vec<Command> {
         }),
         Command::Access(AccessChange::Key { name: "ann".to_owned(), key: None }),
         Command::Signed(SignedProposal { text: "{}".to_owned(), signature: [9; 64] }),
+        Command::Propose(ProposeCommand { roles: Some(Vec::new()), ..proposal(Trigger::Force("Done".into())) }),
+        Command::Take(TakeCommand {
+            machine: "job".into(),
+            state: "Init".into(),
+            event: "start".into(),
+            condition: Some("true".into()),
+            data: Some("{}".into()),
+            roles: Some(vec!["a".into(), "b".into()]),
+        }),
+        Command::Transact(vec![Command::Create { machine: "job".into(), id: "1".into(), context: Some("{}".into()) }]),
+        Command::Delete { machine: "job".into(), id: "1".into(), force: true },
+        Command::Drop { machine: "job".into() },
+        Command::Migrate { machine: "job".into(), after: Some("1 2 a".into()) },
+        Command::AccessBy {
+            change: AccessChange::Revoke { name: "bob".into() },
+            requester: Requester { name: Some("ann".into()), token: Some(Hash([1; 32])), has_static_operator: true },
+        },
+        webhook(WebhookChange::Remove),
+        webhook(WebhookChange::Report { generation: 4, place, error: Some("refused".into()) }),
+        webhook(WebhookChange::Set { url: "http://a".into(), filter, is_paused: true, cluster: 7, place: Some(place) }),
     ]
+}
+
+/// One reason for each variant of the enums that reasons contain.
+fn detailed_reasons() -> Vec<Reason> {
+    use {EvalErrorKind as E, FieldErrorKind as F, SignatureError as S};
+    let signatures = [S::UnknownKey, S::Invalid, S::OtherCluster, S::NoRole, S::Expired, S::OtherRequest, S::Repeated];
+    let mut reasons = signatures.map(Reason::Signature).to_vec();
+    for kind in [E::Overflow, E::DivisionByZero, E::Null, E::IndexOutOfRange, E::TooLong, E::Cost] {
+        reasons.push(Reason::Expression { text: "1 / 0".into(), error: EvalError { at: 2, kind } });
+    }
+    let types = [Type::Bool, Type::Int, Type::String, Type::BoolList, Type::IntList, Type::StringList].map(F::WrongType);
+    let others = [F::Missing(Type::Int), F::Unknown, F::TooSmall(-1), F::TooLarge(0), F::TooLong(3), F::TooManyItems(4), F::ContextTooLarge];
+    let sources = [FieldSource::Context, FieldSource::Payload { event: "pay".into() }, FieldSource::Assignment, FieldSource::Migration];
+    for (kind, source) in types.into_iter().chain(others).zip(sources.into_iter().cycle()) {
+        reasons.push(Reason::InvalidField { source, error: FieldError { field: "n".into(), kind } });
+    }
+    reasons
+}
+
+fn encoded(value: &impl Codec) -> Vec<u8> {
+    let mut bytes = Vec::new();
+    value.encode(&mut bytes);
+    bytes
 }
 
 fn replies() -> Vec<Reply> {
     let hash = Definition::lifecycle().hash();
     let (index, term, version, revision) = (1 << 40, 3, 2, 300);
     let text = |text: &str| text.to_owned();
-    let instance = InstanceState { state: text("Init"), revision, version };
+    let instance = InstanceState { state: text("Init"), revision, version, allowed: Some(vec![text("start")]) };
     let defined =
         |outcome| Reply::Defined(Defined { outcome, machine: text("job"), version, hash, index, term });
-    let rejected = |reason, instance| Reply::Rejected(Rejected { reason, instance, index, term });
+    let rejected = |reason, instance| Reply::Rejected(Rejected { machine: text("job"), reason, instance, index, term });
     let mut replies = vec![
         defined(DefineOutcome::New),
         defined(DefineOutcome::Unchanged),
@@ -86,34 +133,54 @@ fn replies() -> Vec<Reply> {
         }),
         Reply::Ignored(Ignored { event: text("noise"), state: text("Init"), revision, version, index, term }),
     ];
-    let (event, to, close) = (text("start"), text("Init"), Some(text("job")));
+    let (event, to) = (text("start"), text("Init"));
     let (expected_state, expected_revision) = (Some(text("Done")), Some(7));
     let state = text("Running");
     let reasons = [
-        Reason::MachineNotFound { machine: text("jop"), close: close.clone() },
-        Reason::MachineNotFound { machine: text("?"), close: None },
+        Reason::MachineNotFound { machine: text("jop") },
         Reason::InstanceNotFound { machine: text("job"), id: text("7") },
         Reason::AlreadyExists { id: text("7") },
         Reason::InstanceLimit { instances: 9, max_instances: 9 },
-        Reason::UnknownEvent { event: event.clone(), close: close.clone() },
+        Reason::UnknownEvent { event: event.clone() },
         Reason::NotHandled { state: state.clone(), event },
         Reason::NoPath { state: state.clone(), to: to.clone() },
-        Reason::UnknownState { to, close },
+        Reason::UnknownState { to },
         Reason::Final { state: state.clone() },
         Reason::Conflict { expected_state: None, expected_revision, state: state.clone(), revision },
         Reason::Conflict { expected_state, expected_revision: None, state, revision },
         Reason::Malformed,
         Reason::TooLarge,
-        Reason::Signature(SignatureError::Repeated),
+        Reason::MemoryLimit { bytes: 10, max_bytes: 9 },
+        Reason::StateLimit { state: text("Init"), max: 1, group: Some(text("7")) },
+        Reason::MissingRole { event: text("start"), roles: vec![text("a"), text("b")] },
+        Reason::GuardFalse { event: text("start"), guard: text("false") },
+        Reason::InvalidCondition { condition: text("1") },
+        Reason::NotFinal { state: text("Init") },
+        Reason::InUse { instances: 2 },
+        Reason::OverBudget,
     ];
     replies.extend(reasons.map(|reason| rejected(reason, Some(instance.clone()))));
-    replies.extend(RejectionCode::TABLE.map(|(code, ..)| rejected(Reason::Other(code), None)));
+    replies.extend(detailed_reasons().into_iter().map(|reason| rejected(reason, None)));
+    let (Reply::Committed(committed), Reply::Rejected(failure)) = (replies[8].clone(), replies[10].clone()) else { unreachable!() };
+    replies.extend([
+        defined(DefineOutcome::UnknownOldState { state: text("Old"), version: 1 }),
+        defined(DefineOutcome::Full { max_bytes: 9 }),
+        Reply::Transacted(Transacted { replies: vec![replies[10].clone()], failed: Some(0), index, term }),
+        Reply::Taken(TakenReply { machine: text("job"), id: text("7"), committed, context: Some(text("{}")) }),
+        Reply::NoMatch { index, term },
+        Reply::Deleted(Deleted { machine: text("job"), id: text("7"), state: text("Done"), revision, index, term }),
+        Reply::Dropped { index, term },
+        Reply::Migrated(Migrated { version, moved: 5, failed: 1, failure: Some((text("7"), failure)), next: Some(text("1 ")), index, term }),
+    ]);
     let outcomes = [
         TableOutcome::Done,
         TableOutcome::AlreadyExists,
         TableOutcome::Unknown,
         TableOutcome::LimitReached { max_len: 9 },
         TableOutcome::Invalid,
+        TableOutcome::Forbidden,
+        TableOutcome::NoOperator,
+        TableOutcome::Lockout,
     ];
     replies.extend(outcomes.map(|outcome| Reply::Table(TableChanged { outcome, index, term })));
     replies.push(rejected(Reason::AlreadyExists { id: text("7") }, None));
@@ -121,34 +188,53 @@ fn replies() -> Vec<Reply> {
 }
 
 #[test]
-fn every_command_and_reply_is_read_back_as_it_was_written() {
+fn commands_and_replies_round_trip() {
     commands().iter().for_each(|command| drop(round_trip(command)));
     replies().iter().for_each(|reply| drop(round_trip(reply)));
 }
 
+/// Commands are stored in the log, and replies are hashed to compare nodes. After the first release, these bytes must never change.
 #[test]
-fn the_bytes_of_a_proposal_are_these() {
-    let mut bytes = Vec::new();
-    Command::Propose(proposal(Trigger::Event("start".to_owned()))).encode(&mut bytes);
-    let expected = b"\x01\x03\x01\x03job\x02\x03a/7\x03\x05start\x05\x07{\"a\":1}\
-        \x06\x0a\xff\xff\xff\xff\xff\xff\xff\xff\xff\x01\x07\x04Init";
-    assert_eq!(bytes, expected);
+fn encodings_are_pinned() {
+    let line = |bytes: Vec<u8>| format!("{}\n", bytes.escape_ascii());
+    insta::assert_snapshot!("commands", commands().iter().map(encoded).map(line).collect::<String>());
+    insta::assert_snapshot!("replies", replies().iter().map(encoded).map(line).collect::<String>());
+}
+
+/// Skipping a field of a newer release would make this node apply a different command than its peers.
+#[test]
+fn unknown_and_duplicate_fields_are_refused() {
+    let create = |extra: &[u8]| {
+        let fields = [b"\x0a\x03job\x12\x017", extra].concat();
+        Command::decode(&[&[0x12, u8::try_from(fields.len()).unwrap()], &fields[..]].concat().into())
+    };
+    assert_eq!(create(b""), Ok(Command::Create { machine: "job".into(), id: "7".into(), context: None }));
+    assert!(create(b"\x22\x01x").is_err(), "unknown field");
+    assert!(create(b"\x0a\x01x").is_err(), "duplicate field");
+    assert!(Command::decode(&Bytes::from_static(b"\x7a\x00")).is_err(), "unknown command");
+    assert!(Command::decode(&Bytes::new()).is_err(), "no command");
 }
 
 #[test]
-fn a_later_versions_field_is_skipped_or_refused_by_its_number() {
-    let mut bytes = Vec::new();
-    Command::Create { machine: "job".to_owned(), id: "7".to_owned(), context: None }.encode(&mut bytes);
-    let with = |field: &[u8]| Command::decode(&Bytes::from([&bytes[..], field].concat()));
-    assert_eq!(with(b"\x40\x01x"), Command::decode(&Bytes::from(bytes.clone())), "from 64 on: skipped");
-    assert!(with(b"\x3f\x01x").is_err(), "below 64: refused");
-    assert!(with(b"\x04\x01x").is_err(), "known, but not here");
-    assert!(with(b"\x01\x01x").is_err(), "twice");
-    assert!(Command::decode(&Bytes::from([b"\x02", &bytes[1..]].concat())).is_err(), "another form");
+fn decoding_a_transaction_is_bounded() {
+    let step = Command::Drop { machine: "job".into() };
+    let decode = |steps| Command::decode(&encoded(&Command::Transact(steps)).into());
+    assert!(decode(vec![step.clone(); MAX_TRANSACTION_STEPS]).is_ok());
+    assert!(decode(vec![step.clone(); MAX_TRANSACTION_STEPS + 1]).is_err());
+    assert!(decode(vec![Command::Transact(vec![step])]).is_err());
+    let transacted = |replies| Reply::Transacted(Transacted { replies, failed: None, index: 1, term: 1 });
+    assert!(Reply::decode(&encoded(&transacted(vec![transacted(Vec::new())])).into()).is_err());
+
+    // 1 MiB of empty steps, which is the most that the input can be amplified.
+    let bytes = Bytes::from([&b"\x32\x80\x80\x40"[..], &b"\x0a\x00".repeat(1 << 19)].concat());
+    let allocated = allocation_counter::measure(|| {
+        assert_eq!(Command::decode(&bytes).unwrap_err().to_string(), "transaction has too many steps");
+    });
+    assert!(allocated.bytes_max < 32 << 20, "{} bytes", allocated.bytes_max);
 }
 
 #[test]
-fn what_could_never_be_accepted_is_refused_before_the_log() {
+fn check_rejects_invalid_commands() {
     let event = |name: &str| Command::Propose(proposal(Trigger::Event(name.to_owned())));
     let with_data = |data: String| {
         Command::Propose(ProposeCommand { data: Some(data), ..proposal(Trigger::Event("go".to_owned())) })
@@ -165,32 +251,32 @@ fn what_could_never_be_accepted_is_refused_before_the_log() {
     let object = |bytes: usize| format!("{{\"a\":\"{}\"}}", "x".repeat(bytes - 8));
     for (command, expected) in [
         (event("start"), "ok"),
-        (event(""), "event: a name is empty"),
-        (event("a b"), "event: a name contains ' ': only ASCII letters, digits, `_` and `-` are allowed"),
+        (event(""), "event: name must not be empty"),
+        (event("a b"), "event: invalid character ' ' in name; use ASCII letters, digits, `_` and `-`"),
         (create("job", "a/b ä"), "ok"),
-        (create("job", ".."), "id: \"..\" cannot be an id, because it has a special meaning in a URL"),
-        (create("job", "a\u{7}"), "id: an id contains the control character '\\u{7}'"),
-        (create("job", &"x".repeat(257)), "id: an id has 257 bytes, the limit is 256"),
-        (create("", "7"), "machine: a name is empty"),
+        (create("job", ".."), "id: id must not be `.` or `..`, which have a special meaning in URLs"),
+        (create("job", "a\u{7}"), "id: id must not contain the control character '\\u{7}'"),
+        (create("job", &"x".repeat(257)), "id: id is too long: 257 bytes (limit 256)"),
+        (create("", "7"), "machine: name must not be empty"),
         (with_data("{}".to_owned()), "ok"),
         (
             with_data("[1]".to_owned()),
-            "data: invalid type: sequence, expected a JSON object at line 1 column 0",
+            "data: expected a JSON object, found '[' at byte 0",
         ),
-        (with_data("{\"a\":}".to_owned()), "data: expected value at line 1 column 6"),
-        (with_data("{} {}".to_owned()), "data: trailing characters at line 1 column 4"),
+        (with_data("{\"a\":}".to_owned()), "data: expected a value, found '}' at byte 5"),
+        (with_data("{} {}".to_owned()), "data: expected end of input, found '{' at byte 3"),
         (with_data(r#"{"a": [1, -2.5e3, "x", true, null, {"b": {}}]}"#.to_owned()), "ok"),
-        (with_data("{\"a\": 1e999}".to_owned()), "data: number out of range at line 1 column 11"),
+        (with_data("{\"a\": 1e999}".to_owned()), "data: number out of range at byte 6"),
         (
             with_data("{\"a\":".repeat(200) + "1" + &"}".repeat(200)),
-            "data: recursion limit exceeded at line 1 column 636",
+            "data: nesting is too deep (limit 127 levels) at byte 635",
         ),
         (with_data(object(MAX_DATA_BYTES)), "ok"),
-        (with_data(object(MAX_DATA_BYTES + 1)), "too large: data has 65537 bytes, the limit is 65536"),
+        (with_data(object(MAX_DATA_BYTES + 1)), "too large: data is too large: 65537 bytes (limit 65536)"),
         (define(MAX_DEFINITION_BYTES), "ok"),
         (
             define(MAX_DEFINITION_BYTES + 1),
-            "too large: the definition has 1048577 bytes, the limit is 1048576",
+            "too large: definition is too large: 1048577 bytes (limit 1048576)",
         ),
     ] {
         let summary = match command.check() {
@@ -225,11 +311,11 @@ fn outcomes_have_the_json_that_every_interface_shows() {
         ),
         (
             10,
-            r#"{"outcome":"rejected","code":"machine_not_found","detail":"no machine is called \"jop\"; did you mean \"job\"?","state":"Init","revision":300,"version":2,"index":1099511627776,"term":3}"#,
+            r#"{"outcome":"rejected","code":"machine_not_found","detail":"machine \"jop\" not found","state":"Init","allowed":["start"],"revision":300,"version":2,"index":1099511627776,"term":3}"#,
         ),
         (
             at - 1,
-            r#"{"outcome":"rejected","code":"already_exists","detail":"instance \"7\" exists already","index":1099511627776,"term":3}"#,
+            r#"{"outcome":"rejected","code":"already_exists","detail":"instance \"7\" already exists","index":1099511627776,"term":3}"#,
         ),
     ] {
         assert_eq!(json(place), expected);
@@ -239,7 +325,7 @@ fn outcomes_have_the_json_that_every_interface_shows() {
 proptest! {
     /// Decoding a corrupted command or reply must fail or give a value that differs from the original. It must never panic.
     #[test]
-    fn damaged_bytes_are_refused_or_mean_something_else(
+    fn corruption_never_decodes_to_the_original(
         which in any::<prop::sample::Index>(),
         at in any::<prop::sample::Index>(),
         flip in 1..=255u8,
@@ -253,6 +339,8 @@ proptest! {
             None => replies[place - commands.len()].encode(&mut bytes),
         }
         let at = at.index(bytes.len());
+        // In Protocol Buffers, every nonzero number is `true`.
+        prop_assume!(cut || place >= commands.len() || bytes[at] != 1 || flip == 1);
         if cut { bytes.truncate(at) } else { bytes[at] ^= flip }
         let bytes = Bytes::from(bytes);
         if let Some(command) = commands.get(place) {
@@ -263,8 +351,8 @@ proptest! {
     }
 
     #[test]
-    fn random_bytes_are_answered(bytes in prop::collection::vec(any::<u8>(), 0..64)) {
-        let bytes = Bytes::from([&[1][..], &bytes].concat());
+    fn random_bytes_never_panic(bytes in prop::collection::vec(any::<u8>(), 0..64)) {
+        let bytes = Bytes::from(bytes);
         let _ = Command::decode(&bytes);
         let _ = Reply::decode(&bytes);
     }

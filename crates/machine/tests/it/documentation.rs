@@ -3,10 +3,10 @@
 
 use quorate_machine::{Format, Limits, parse};
 
-use crate::contexts::{create, driver};
+use crate::apply::contexts::{create, driver};
 
 #[test]
-fn every_definition_of_the_users_page_is_accepted_and_every_error_is_as_shown() {
+fn documented_definitions_and_errors_are_accurate() {
     let path = concat!(env!("CARGO_MANIFEST_DIR"), "/../../docs/machines.md");
     let page = std::fs::read_to_string(path).unwrap();
     let (mut accepted, mut refused, mut last_fault) = (0, 0, String::new());
@@ -39,7 +39,7 @@ fn every_definition_of_the_users_page_is_accepted_and_every_error_is_as_shown() 
 
 /// Each example command in the rejection table of `docs/machines.md` gives the documented code and message.
 #[test]
-fn every_example_of_a_rejection_is_rejected_as_the_page_shows() {
+fn documented_rejections_are_accurate() {
     let page = include_str!("../../../../docs/machines.md");
     let mut driver = driver();
     for id in ["41", "42"] {
@@ -62,7 +62,7 @@ fn every_example_of_a_rejection_is_rejected_as_the_page_shows() {
 
 /// `docs/limits.md` must state the maximum numbers of instances and definitions.
 #[test]
-fn the_page_of_limits_names_those_of_the_registry() {
+fn documented_limits_are_accurate() {
     let page = include_str!("../../../../docs/limits.md");
     let limits = Limits::default();
     assert_eq!((limits.max_instances, limits.max_definitions), (10_000_000, 10_000));
@@ -70,7 +70,7 @@ fn the_page_of_limits_names_those_of_the_registry() {
 }
 
 #[test]
-fn the_incident_machine_has_two_states_that_nothing_leads_to_and_that_are_no_ends() {
+fn the_incident_machine_has_two_unreachable_dead_ends() {
     let path = concat!(env!("CARGO_MANIFEST_DIR"), "/../../e2e/data/incident.toml");
     let checked = parse(&std::fs::read_to_string(path).unwrap(), Format::Toml);
     let definition = checked.definition.unwrap();
@@ -78,10 +78,10 @@ fn the_incident_machine_has_two_states_that_nothing_leads_to_and_that_are_no_end
     assert_eq!((definition.state_count(), transitions), (14, 51));
     let warnings: Vec<&str> = checked.warnings.iter().map(|warning| warning.message.as_str()).collect();
     let expected = [
-        "no path leads from \"New\" to state \"Completed_Cancelled\"",
-        "no event leads out of state \"Completed_Cancelled\", and it is not final",
-        "no path leads from \"New\" to state \"Unmatched_Unmatched\"",
-        "no event leads out of state \"Unmatched_Unmatched\", and it is not final",
+        "state \"Completed_Cancelled\" is unreachable from \"New\"",
+        "state \"Completed_Cancelled\" has no outgoing transitions but is not final",
+        "state \"Unmatched_Unmatched\" is unreachable from \"New\"",
+        "state \"Unmatched_Unmatched\" has no outgoing transitions but is not final",
     ];
     assert_eq!(warnings, expected);
 }

@@ -67,8 +67,21 @@ impl Driver {
     pub(crate) fn line(&mut self, line: &str) -> String {
         match line.strip_prefix("define ") {
             Some(toml) => self.define(toml),
-            None => summary(&self.reply(line)),
+            None => {
+                let reply = self.reply(line);
+                self.describe(&reply)
+            }
         }
+    }
+
+    /// Like [`summary`], but with the hints that the server adds to a rejection.
+    pub(crate) fn describe(&self, reply: &Reply) -> String {
+        let Reply::Rejected(rejected) = reply else { return summary(reply) };
+        let described = self.registry.describe(rejected.clone());
+        if !rejected.needs_lookup() {
+            assert_eq!(described, rejected.clone().into(), "a lookup was needed");
+        }
+        summary(reply).replacen(&rejected.reason.to_string(), &described.detail, 1)
     }
 
     /// The reply to a `create` or `propose` line.
@@ -167,7 +180,7 @@ pub(crate) fn summary(reply: &Reply) -> String {
         Reply::NoMatch { .. } => "nothing".to_owned(),
         Reply::Dropped { .. } => "dropped".to_owned(),
         Reply::Migrated(migrated) => {
-            let why = |(id, rejected): &(String, Rejected)| format!("; {id}: {}", rejected.reason.detail());
+            let why = |(id, rejected): &(String, Rejected)| format!("; {id}: {}", rejected.reason);
             let Migrated { version, moved, failed, failure, .. } = migrated;
             let why = failure.as_ref().map(why).unwrap_or_default();
             format!("{moved} in version {version}, {failed} not{why}")
@@ -180,7 +193,7 @@ pub(crate) fn summary(reply: &Reply) -> String {
         Reply::Rejected(rejected) => {
             let instance = rejected.instance.as_ref();
             let instance = instance.map(|at| format!(" [{} r{}]", at.state, at.revision));
-            let (code, detail) = (rejected.reason.code().as_str(), rejected.reason.detail());
+            let (code, detail) = (rejected.reason.code().as_str(), &rejected.reason);
             format!("{code}: {detail}{}", instance.unwrap_or_default())
         }
     }

@@ -112,7 +112,7 @@ fn check_and_simulate(
 impl CheckReport {
     fn new(source: &DefinitionFile) -> CheckReport {
         let file = source.path.to_string_lossy();
-        let error = |diagnostic: &Diagnostic| diagnostic.error(&file, &source.text);
+        let error = |diagnostic: &Diagnostic| diagnostic.to_api(&file, &source.text);
         let definition = source.checked.definition.as_deref();
         CheckReport {
             file: source.path.to_string_lossy().into_owned(),

@@ -119,7 +119,7 @@ impl Simulation<'_> {
         if let Reply::Rejected(rejected) = &reply {
             let code = rejected.reason.code().as_str();
             rows.push(self.row(step, format!("rejected: {code}")));
-            return Some(format!("{code}: {}", rejected.reason.detail()));
+            return Some(format!("{code}: {}", rejected.reason));
         }
         let outcome = if matches!(reply, Reply::Ignored(_)) { "ignored" } else { "done" };
         rows.push(self.row(step, outcome.to_owned()));

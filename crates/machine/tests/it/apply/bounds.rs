@@ -2,12 +2,12 @@
 
 use quorate_machine::{Command, Limits, TakeCommand};
 
-use crate::contexts::{MINUTE_MS, ORDER, create, delete, driver};
+use crate::apply::contexts::{MINUTE_MS, ORDER, create, delete, driver};
 use crate::support::{Driver, summary};
 
 /// At the memory limit no new instance can be created, but existing instances can still finish.
 #[test]
-fn a_full_state_takes_no_more_instances() {
+fn the_memory_limit_stops_creations() {
     let mut driver = Driver::new(Limits { max_bytes: 20_000, ..Limits::default() });
     driver.define(ORDER);
     let created = (0..100)
@@ -16,7 +16,7 @@ fn a_full_state_takes_no_more_instances() {
     assert!((20..60).contains(&created), "{created}");
     assert!(
         create(&mut driver, "more", r#"{"customer":"c1"}"#)
-            .starts_with("limit_reached: instances and definitions take")
+            .starts_with("limit_reached: the cluster is full: instances and definitions use")
     );
     assert_eq!(
         driver.define(&ORDER.replace("version = 1", "version = 2")),
@@ -56,8 +56,8 @@ fn a_command_stops_before_its_expressions_cost_too_much() {
         let (machine, id) = ("heavy".to_owned(), id.to_string());
         driver.apply(&Command::Create { machine, id, context: Some(list.clone()) });
     }
-    let answer = driver.line("propose heavy/1 go");
-    assert!(answer.starts_with("cost_exceeded: the expression costs too much"), "{answer}");
+    let response = driver.line("propose heavy/1 go");
+    assert!(response.starts_with("cost_exceeded: expression exceeds the cost limit"), "{response}");
     let take = TakeCommand {
         machine: "heavy".into(),
         state: "New".into(),
@@ -97,7 +97,7 @@ fn a_context_has_a_limited_size() {
     assert!(
         driver
             .line(&add)
-            .starts_with("invariant_violated: after the transition ctx.all would be invalid: it makes")
+            .starts_with("invariant_violated: invalid assignment: ctx.all exceeds")
     );
 }
 
@@ -115,7 +115,7 @@ fn a_new_limit_counts_the_instances_of_older_versions() {
     assert!(create(&mut driver, "3", r#"{"customer":"c1"}"#).starts_with("created"));
     assert_eq!(
         create(&mut driver, "4", r#"{"customer":"c1"}"#),
-        "limit_reached: state \"New\" has its limit of 3 instances"
+        "limit_reached: state \"New\" has reached its limit of 3 instances"
     );
 }
 

@@ -7,7 +7,7 @@ use quorate_api::history::HistoryKind;
 use quorate_machine::{Command, Filter, Limits, Registry, Reply, TakeCommand};
 use quorate_replica::state_machine::StateMachine;
 
-use crate::snapshot::snapshot_bytes;
+use crate::store::snapshot::snapshot_bytes;
 use crate::support::{Driver, summary};
 
 /// The example machine `order` from docs/machines.md.
@@ -44,22 +44,22 @@ fn an_order_is_paid_packed_and_shipped() {
     for (line, expected) in [
         (
             r#"propose order/1 pay"#,
-            r#"payload_invalid: the field "amount" of the data is missing: int [New r1]"#,
+            r#"payload_invalid: data field "amount" is required and must be an integer [New r1]"#,
         ),
         (
             r#"propose order/1 pay data={"amount":30,"colour":1}"#,
-            r#"payload_invalid: the field "colour" of the data is not declared [New r1]"#,
+            r#"payload_invalid: data field "colour" is not declared [New r1]"#,
         ),
         (
             r#"propose order/1 pay data={"amount":29}"#,
-            r#"guard_failed: the guard of event "pay" is false: event.amount >= ctx.amount [New r1]"#,
+            r#"guard_failed: guard failed for event "pay": event.amount >= ctx.amount [New r1]"#,
         ),
         (r#"propose order/1 >Paid data={"amount":31}"#, "New -pay-> Paid r2"),
         ("propose order/1 pack", "Paid -pack-> Packing r3"),
         ("propose order/1 ship", "Packing -ship-> Shipped r4"),
         (
             "propose order/1 cancel",
-            "final: state \"Shipped\" is final: no event leads out of it [Shipped r4]",
+            "final: state \"Shipped\" is final and accepts no events [Shipped r4]",
         ),
     ] {
         assert_eq!(driver.line(line), expected);
@@ -71,18 +71,18 @@ fn an_order_is_paid_packed_and_shipped() {
 }
 
 #[test]
-fn values_that_do_not_fit_their_fields_are_refused() {
+fn invalid_field_values_are_rejected() {
     let mut driver = driver();
     for (context, field, why) in [
-        ("{}", "customer", "is missing: string"),
-        (r#"{"customer":7}"#, "customer", "has another type than declared, which is string"),
-        (r#"{"customer":null}"#, "customer", "has another type than declared, which is string"),
-        (r#"{"customer":"c","amount":-1}"#, "amount", "is less than its minimum of 0"),
-        (r#"{"customer":"c","amount":1.5}"#, "amount", "has another type than declared, which is int"),
-        (&format!(r#"{{"customer":"{}"}}"#, "é".repeat(65)), "customer", "is longer than its maximum of 64"),
+        ("{}", "customer", "is required and must be a string"),
+        (r#"{"customer":7}"#, "customer", "must be a string"),
+        (r#"{"customer":null}"#, "customer", "must be a string"),
+        (r#"{"customer":"c","amount":-1}"#, "amount", "must be at least 0"),
+        (r#"{"customer":"c","amount":1.5}"#, "amount", "must be an integer"),
+        (&format!(r#"{{"customer":"{}"}}"#, "é".repeat(65)), "customer", "must have at most 64 characters"),
         (r#"{"customer":"c","colour":"red"}"#, "colour", "is not declared"),
     ] {
-        let expected = format!("payload_invalid: the field {field:?} of the context {why}");
+        let expected = format!("payload_invalid: context field {field:?} {why}");
         assert_eq!(create(&mut driver, "1", context), expected);
     }
     assert!(
@@ -107,7 +107,7 @@ fn an_expired_order_cannot_be_paid_even_if_its_timer_has_not_fired() {
 }
 
 #[test]
-fn a_heartbeat_restarts_the_timeout_and_without_one_the_work_is_tried_again() {
+fn heartbeats_renew_the_lease_and_expiry_requeues() {
     let mut driver = driver();
     create(&mut driver, "1", r#"{"customer":"c1"}"#);
     driver.line(r#"propose order/1 pay data={"amount":5}"#);
@@ -137,21 +137,22 @@ fn a_transition_for_a_role_is_refused_to_callers_without_it() {
         proposal.roles = roles.map(|roles| roles.iter().map(|role| (*role).to_owned()).collect());
         summary(&driver.apply(&Command::Propose(proposal)))
     };
-    let refused = "forbidden: event \"cancel\" needs one of the roles support [New r1]";
+    let refused = "forbidden: event \"cancel\" requires the role support [New r1]";
     assert_eq!(cancel(Some(&[])), refused);
     assert_eq!(cancel(Some(&["proposer", "reader"])), refused);
     assert_eq!(cancel(None), "New -cancel-> Cancelled r2");
 }
 
 fn take(driver: &mut Driver, state: &str, event: &str, condition: Option<&str>) -> String {
-    summary(&driver.apply(&Command::Take(TakeCommand {
+    let reply = driver.apply(&Command::Take(TakeCommand {
         machine: "order".to_owned(),
         state: state.to_owned(),
         event: event.to_owned(),
         condition: condition.map(str::to_owned),
         data: None,
         roles: None,
-    })))
+    }));
+    driver.describe(&reply)
 }
 
 pub(crate) fn delete(driver: &mut Driver, id: &str, force: bool) -> String {
@@ -170,22 +171,22 @@ fn a_worker_takes_the_oldest_instance_for_which_its_event_is_possible() {
     let took = |id, amount| format!("took {id}: Paid -pack-> Packing r3 {}", context(amount));
     assert_eq!(
         take(&mut driver, "Paid", "ship", None),
-        "no_transition: state \"Paid\" does not handle event \"ship\""
+        "no_transition: event \"ship\" is not allowed in state \"Paid\""
     );
     assert_eq!(take(&mut driver, "Paid", "pack", Some("ctx.amount > 1 && id != 'x'")), took("b", 2));
     assert_eq!(take(&mut driver, "Paid", "pack", None), took("c", 1));
     assert_eq!(take(&mut driver, "Paid", "pack", None), took("a", 3));
     assert_eq!(take(&mut driver, "Paid", "pack", None), "nothing");
     for (state, event, condition, expected) in [
-        ("Piad", "pack", None, "no_transition: the machine has no state \"Piad\"; did you mean \"Paid\"?"),
-        ("Paid", "pakc", None, "unknown_event: no state handles event \"pakc\"; did you mean \"pack\"?"),
+        ("Piad", "pack", None, "no_transition: unknown state \"Piad\"; did you mean \"Paid\"?"),
+        ("Paid", "pakc", None, "unknown_event: unknown event \"pakc\"; did you mean \"pack\"?"),
         (
             "Paid",
             "pack",
             Some("ctx.amuont > 1"),
-            "payload_invalid: where: the context has no field \"amuont\", at character 5; did you mean \"amount\"?",
+            "payload_invalid: invalid `where` expression: unknown context field \"amuont\" at position 5; did you mean \"amount\"?",
         ),
-        ("Paid", "pack", Some("1"), "payload_invalid: where: the condition is int, not true or false"),
+        ("Paid", "pack", Some("1"), "payload_invalid: invalid `where` expression: expected a boolean, found an integer at position 1"),
     ] {
         assert_eq!(take(&mut driver, state, event, condition), expected);
     }
@@ -219,15 +220,15 @@ fn a_list_by_age_begins_with_the_oldest_and_has_pages() {
 }
 
 #[test]
-fn an_instance_is_deleted_in_a_final_state_by_force_or_when_its_time_is_over() {
+fn instances_are_deleted_when_final_forced_or_expired() {
     let mut driver = driver();
     create(&mut driver, "1", r#"{"customer":"c1"}"#);
     assert_eq!(
         delete(&mut driver, "1", false),
-        "conflict: state \"New\" is not final, so the instance is still in use [New r1]"
+        "conflict: cannot delete the instance: state \"New\" is not final [New r1]"
     );
     assert_eq!(delete(&mut driver, "1", true), "deleted 1 New r1");
-    assert_eq!(delete(&mut driver, "1", true), "instance_not_found: machine \"order\" has no instance \"1\"");
+    assert_eq!(delete(&mut driver, "1", true), "instance_not_found: instance \"1\" not found in machine \"order\"");
     create(&mut driver, "1", r#"{"customer":"c1"}"#);
     driver.line("propose order/1 cancel");
     assert_eq!(delete(&mut driver, "1", false), "deleted 1 Cancelled r2");
@@ -280,12 +281,12 @@ fn enter(driver: &mut Driver, id: &str, customer: &str) -> String {
 #[test]
 fn a_state_takes_no_more_instances_than_its_limit() {
     let mut driver = shop();
-    let full = "limit_reached: state \"Packing\" has its limit of 1 instance for \"c1\" [Waiting r1]";
+    let full = "limit_reached: state \"Packing\" has reached its limit of 1 instance for \"c1\" [Waiting r1]";
     enter(&mut driver, "1", "c1");
     enter(&mut driver, "2", "c1");
     assert_eq!(
         enter(&mut driver, "3", "c1"),
-        "limit_reached: state \"Waiting\" has its limit of 2 instances"
+        "limit_reached: state \"Waiting\" has reached its limit of 2 instances"
     );
     assert_eq!(driver.line("propose shop/1 pack"), "Waiting -pack-> Packing r2");
     assert_eq!(driver.line("propose shop/2 pack"), full);
@@ -308,7 +309,7 @@ fn a_state_takes_no_more_instances_than_its_limit() {
 }
 
 #[test]
-fn a_transaction_happens_as_a_whole_or_not_at_all() {
+fn transactions_are_atomic() {
     let mut driver = shop();
     let create = |id: &str| Command::Create {
         machine: "shop".to_owned(),
@@ -322,7 +323,7 @@ fn a_transaction_happens_as_a_whole_or_not_at_all() {
     let before = snapshot_bytes(&driver.registry);
     assert_eq!(
         transact(&mut driver, vec![create("1"), go("1 pack"), create("2"), go("2 pack")]),
-        "step 3: limit_reached: state \"Packing\" has its limit of 1 instance for \"c1\" [Waiting r1]"
+        "step 3: limit_reached: state \"Packing\" has reached its limit of 1 instance for \"c1\" [Waiting r1]"
     );
     assert!(transact(&mut driver, vec![]).starts_with("payload_invalid"));
     assert!(snapshot_bytes(&driver.registry) == before && driver.registry.wake_at_ms().is_none());
@@ -398,7 +399,7 @@ proptest! {
     #![proptest_config(ProptestConfig::with_cases(300))]
 
     #[test]
-    fn orders_do_what_a_plain_model_does_through_restarts(
+    fn orders_match_a_reference_model_across_restarts(
         steps in prop::collection::vec((0..10u8, 0..3u8, 0..60i64), 1..120),
     ) {
         let mut driver = driver();

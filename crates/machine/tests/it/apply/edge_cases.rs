@@ -3,7 +3,7 @@
 
 use quorate_machine::{Command, Format, Limits, TakeCommand, parse};
 
-use crate::contexts::{MINUTE_MS, create, driver};
+use crate::apply::contexts::{MINUTE_MS, create, driver};
 use crate::support::{Driver, propose, summary};
 
 const PLAN: &str = r#"
@@ -52,7 +52,7 @@ fn a_timeout_after_a_timeout_reads_the_new_context() {
 }
 
 #[test]
-fn force_works_even_if_the_timeout_has_no_value() {
+fn force_works_even_if_the_timeout_fails_to_evaluate() {
     let mut driver = plan("{}");
     assert_eq!(driver.line("propose plan/1 !D"), "A -(force)-> D r2");
     driver.fire_timeouts();
@@ -68,7 +68,7 @@ fn a_take_needs_the_role_of_its_event() {
         Command::Take(take("order", "New", "cancel", Some(roles)))
     };
     let refused = summary(&driver.apply(&cancel(&["proposer"])));
-    assert_eq!(refused, "forbidden: event \"cancel\" needs one of the roles support");
+    assert_eq!(refused, "forbidden: event \"cancel\" requires the role support");
     assert!(summary(&driver.apply(&cancel(&["support"]))).starts_with("took 1"));
 }
 
@@ -76,8 +76,8 @@ fn a_take_needs_the_role_of_its_event() {
 fn the_steps_of_a_transaction_share_one_limit_of_cost() {
     let mut driver = plan(&serde_json::json!({ "l": vec![7; 4_000] }).to_string());
     assert_eq!(driver.line("propose plan/1 look"), "A -look-> A r2");
-    let answer = summary(&driver.apply(&Command::Transact(vec![propose("plan/1 look"); 60])));
-    assert!(answer.contains(": cost_exceeded"), "{answer}");
+    let response = summary(&driver.apply(&Command::Transact(vec![propose("plan/1 look"); 60])));
+    assert!(response.contains(": cost_exceeded"), "{response}");
 }
 
 #[test]
@@ -105,7 +105,7 @@ fn a_waiting_take_sees_what_its_actor_could_take() {
 }
 
 #[test]
-fn a_take_tells_the_worker_its_mistake() {
+fn take_rejects_an_invalid_payload() {
     let mut driver = driver();
     create(&mut driver, "1", r#"{"customer":"c1","amount":30}"#);
     let mut pay = |data: Option<&str>| {
@@ -118,7 +118,7 @@ fn a_take_tells_the_worker_its_mistake() {
 }
 
 #[test]
-fn a_take_that_costs_too_much_does_not_say_that_there_is_nothing() {
+fn take_over_budget_is_rejected_rather_than_empty() {
     let mut driver = plan("{}");
     let list = serde_json::json!({ "l": vec![7; 4_000] }).to_string();
     for id in 2..300 {
@@ -143,19 +143,19 @@ fn the_reply_to_a_take_has_no_large_context() {
 }
 
 #[test]
-fn a_wished_state_names_the_guard_that_is_in_the_way() {
+fn target_state_rejection_names_the_failed_guard() {
     let mut driver = Driver::new(Limits::default());
     let toml = "format = 1\nmachine = \"bill\"\nversion = 1\ninitial = \"New\"\ncontext.n = { type = \"int\", default = 0 }\n\
         [states.New]\non.pay = [{ target = \"Paid\", guard = \"ctx.n > 0\" }, \"Open\"]\n[states.Paid]\n[states.Open]\n";
     assert_eq!(driver.define(toml), "bill 1: new");
     driver.line("create bill/1");
     let refused = driver.line("propose bill/1 >Paid");
-    assert_eq!(refused, "guard_failed: the guard of event \"pay\" is false: ctx.n > 0 [New r1]");
+    assert_eq!(refused, "guard_failed: guard failed for event \"pay\": ctx.n > 0 [New r1]");
 }
 
 /// Regression test: `migrate` rules were also applied to versions other than `from`, so amounts were multiplied by 100 twice.
 #[test]
-fn the_rules_of_a_migration_are_for_the_version_that_they_name() {
+fn migration_rules_apply_only_to_their_from_version() {
     let mut driver = Driver::new(Limits::default());
     let version = |version: u64, more: &str| {
         format!(
@@ -178,7 +178,7 @@ fn the_rules_of_a_migration_are_for_the_version_that_they_name() {
     let plan = driver.registry.migration("bill", 0).unwrap().rows;
     let error = plan[0].error.as_deref().unwrap();
     assert!(
-        error.starts_with("1: after the migration ctx.n would be invalid") && plan[0].to.is_some(),
+        error.starts_with("1: cannot migrate: ctx.n must be at most 299") && plan[0].to.is_some(),
         "{error}"
     );
 }

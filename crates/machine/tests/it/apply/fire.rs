@@ -42,7 +42,7 @@ fn check(state: &str, trigger: &str, expect: (Option<u64>, Option<&str>), expect
             format!("-{}-> {}", event_name(&definition, event.unwrap()), definition.state_name(step.to))
         }
         Decision::Ignore { event } => format!("ignores {}", event_name(&definition, event)),
-        Decision::Reject { reason } => format!("{}: {}", reason.code().as_str(), reason.detail()),
+        Decision::Reject { reason } => format!("{}: {}", reason.code().as_str(), reason),
     };
     assert_eq!(summary, expected);
 }
@@ -58,23 +58,23 @@ fn a_proposal_is_decided_by_the_table() {
     check("A", "self", none, "-self-> A");
     check("A", "noise", none, "ignores noise");
     check("A", ">A", none, "-self-> A");
-    check("A", "end", none, "no_transition: state \"A\" does not handle event \"end\"");
-    check("B", "noise", none, "no_transition: state \"B\" does not handle event \"noise\"");
-    check("B", ">A", none, "no_transition: no event leads from state \"B\" to \"A\"");
-    check("B", ">C", none, "no_transition: the machine has no state \"C\"; did you mean \"A\"?");
-    check("A", "endd", none, "unknown_event: no state handles event \"endd\"; did you mean \"end\"?");
-    check("End", "end", none, "final: state \"End\" is final: no event leads out of it");
-    check("End", ">A", none, "final: state \"End\" is final: no event leads out of it");
-    check("End", "nonsense", none, "unknown_event: no state handles event \"nonsense\"");
+    check("A", "end", none, "no_transition: event \"end\" is not allowed in state \"A\"");
+    check("B", "noise", none, "no_transition: event \"noise\" is not allowed in state \"B\"");
+    check("B", ">A", none, "no_transition: no transition from state \"B\" to \"A\"");
+    check("B", ">C", none, "no_transition: unknown state \"C\"");
+    check("A", "endd", none, "unknown_event: unknown event \"endd\"");
+    check("End", "end", none, "final: state \"End\" is final and accepts no events");
+    check("End", ">A", none, "final: state \"End\" is final and accepts no events");
+    check("End", "nonsense", none, "unknown_event: unknown event \"nonsense\"");
 }
 
 #[test]
-fn a_wished_state_takes_the_first_event_in_byte_order_of_the_names() {
+fn target_state_picks_the_first_event_by_name() {
     check("A", ">B", (None, None), "-to_b-> B");
 }
 
 #[test]
-fn what_the_caller_expected_is_looked_at_first() {
+fn preconditions_are_checked_first() {
     check("A", "to_b", (Some(7), Some("A")), "-to_b-> B");
     check("A", "to_b", (Some(8), None), "conflict: expected revision 8, found 7");
     check("A", "to_b", (Some(7), Some("B")), "conflict: expected state \"B\", found \"A\"");

@@ -6,7 +6,7 @@
 use quorate_machine::{Command, Limits, Migrated, Reply, TakeCommand};
 use serde_json::json;
 
-use crate::contexts::MINUTE_MS;
+use crate::apply::contexts::MINUTE_MS;
 use crate::support::{Driver, propose, summary};
 
 const MIB: u64 = 1 << 20;

@@ -4,8 +4,8 @@ use quorate_api::history::HistoryKind;
 use quorate_machine::{Command, Registry};
 use quorate_replica::state_machine::StateMachine;
 
-use crate::contexts::{MINUTE_MS, ORDER, create, delete, driver, inspect};
-use crate::snapshot::snapshot_bytes;
+use crate::apply::contexts::{MINUTE_MS, ORDER, create, delete, driver, inspect};
+use crate::store::snapshot::snapshot_bytes;
 use crate::support::{Driver, summary};
 
 /// Version 3 of the machine `order`, which renames a state and replaces the field `amount` with `cents`.
@@ -55,10 +55,10 @@ fn instances_of_older_versions_move_to_the_newest_one() {
     let rows = driver.registry.migration("order", 0).unwrap().rows;
     let summary: Vec<_> = rows.iter().map(|row| (&*row.state, row.instances, row.to.as_deref())).collect();
     assert_eq!(summary, [("Cancelled", 1, None), ("New", 2, None)]);
-    assert_eq!(rows[0].error.as_deref(), Some("version 2 has the new field \"cents\" without a value"));
+    assert_eq!(rows[0].error.as_deref(), Some("version 2 adds the field \"cents\" without a default or an assignment"));
     assert_eq!(
         migrate(&mut driver),
-        "0 in version 2, 3 not; 1: after the migration ctx.cents would be invalid: it is missing: int"
+        "0 in version 2, 3 not; 1: cannot migrate: ctx.cents is required and must be an integer"
     );
     // Version 3 has `migrate.from = 1`, so instances of version 1 skip version 2.
     assert_eq!(driver.define(NEXT), "order 3: new");
@@ -103,13 +103,13 @@ fn a_machine_is_deleted_when_its_last_instance_is_gone() {
     let mut driver = driver();
     create(&mut driver, "1", r#"{"customer":"c1"}"#);
     let mut drop = |machine: &str| summary(&driver.apply(&Command::Drop { machine: machine.to_owned() }));
-    assert_eq!(drop("order"), "conflict: the machine has 1 instance");
+    assert_eq!(drop("order"), "conflict: cannot delete the machine: it still has 1 instance");
     assert!(drop("lifecycle").starts_with("payload_invalid"));
     delete(&mut driver, "1", true);
     let mut drop = |machine: &str| summary(&driver.apply(&Command::Drop { machine: machine.to_owned() }));
     assert_eq!(
         (drop("order"), drop("order").as_str()),
-        ("dropped".to_owned(), "machine_not_found: no machine is called \"order\"")
+        ("dropped".to_owned(), "machine_not_found: machine \"order\" not found")
     );
     assert_eq!(driver.registry.bytes(), Registry::new().bytes());
     assert_eq!(driver.define(ORDER), "order 1: new");

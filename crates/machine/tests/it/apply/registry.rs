@@ -36,21 +36,21 @@ fn small() -> Limits {
 }
 
 #[test]
-fn the_built_in_machine_is_there_from_the_start_and_stays_as_it_is() {
+fn the_built_in_machine_exists_and_is_immutable() {
     let mut driver = Driver::new(Limits::default());
     check(
         &mut driver,
         r#"
         create lifecycle/42 => created lifecycle/42 Init r1
-        create lifecycle/42 => exists: instance "42" exists already [Init r1]
+        create lifecycle/42 => already_exists: instance "42" already exists [Init r1]
         propose lifecycle/42 start => Init -start-> Running r2
         propose lifecycle/42 stop rev=1 => conflict: expected revision 1, found 2 [Running r2]
         propose lifecycle/42 stop rev=2 state=Running => Running -stop-> Stopped r3
-        propose lifecycle/42 stop => no_transition: state "Stopped" does not handle event "stop" [Stopped r3]
+        propose lifecycle/42 stop => no_transition: event "stop" is not allowed in state "Stopped" [Stopped r3]
         propose lifecycle/42 >Init => Stopped -reset-> Init r4
-        propose lifecycle/43 start => instance_not_found: machine "lifecycle" has no instance "43"
-        propose lifecicle/42 start => machine_not_found: no machine is called "lifecicle"; did you mean "lifecycle"?
-        create job/1 => machine_not_found: no machine is called "job"
+        propose lifecycle/43 start => instance_not_found: instance "43" not found in machine "lifecycle"
+        propose lifecicle/42 start => machine_not_found: machine "lifecicle" not found; did you mean "lifecycle"?
+        create job/1 => machine_not_found: machine "job" not found
         "#,
     );
     let other = job(1, V1).replace("\"job\"", "\"lifecycle\"");
@@ -77,7 +77,7 @@ fn a_version_never_changes_and_versions_rise() {
 }
 
 #[test]
-fn a_definition_that_is_not_what_its_hash_says_is_refused_at_apply() {
+fn apply_verifies_the_definition_hash() {
     let mut driver = Driver::new(Limits::default());
     let good = definition(&job(1, V1));
     let define =
@@ -110,10 +110,10 @@ fn an_instance_stays_with_its_version_and_counts_show_every_state() {
         r#"create job/b => created job/b Init r1
            propose job/b noise => Init ignores noise r1
            propose job/b start => Init -start-> Running r2
-           propose job/a stop => unknown_event: no state handles event "stop" [Old r2]
+           propose job/a stop => unknown_event: unknown event "stop" [Old r2]
            create job/c => created job/c Init r1
            create job/d => created job/d Init r1
-           create job/e => limit_reached: the cluster has 4 instances, the limit is 4"#,
+           create job/e => limit_reached: the cluster is full: 4 instances (limit 4)"#,
     );
     let summary = |registry: &Registry| {
         let counts = registry.count("job").unwrap();
@@ -134,12 +134,12 @@ fn an_invalid_command_in_the_log_is_rejected() {
     let create = Command::Create { machine: "lifecycle".to_owned(), id: "a\nb".to_owned(), context: None };
     assert_eq!(
         summary(&driver.apply(&create)),
-        "payload_invalid: the command is invalid: it was not checked before it was proposed"
+        "payload_invalid: invalid command; validate commands before proposing them"
     );
     check(
         &mut driver,
         r#"create lifecycle/7 => created lifecycle/7 Init r1
-           propose lifecycle/7 start data=[] => payload_invalid: the command is invalid: it was not checked before it was proposed
+           propose lifecycle/7 start data=[] => payload_invalid: invalid command; validate commands before proposing them
            propose lifecycle/7 start data={} => Init -start-> Running r2"#,
     );
 }
@@ -172,7 +172,7 @@ fn instances_are_listed_page_by_page_in_byte_order() {
         "machine \"lifecycle\" has no state \"Runing\"; did you mean \"Running\"?"
     );
     let unknown = driver.registry.instance("lifecycle", "e").unwrap_err();
-    assert_eq!(unknown.to_string(), "machine \"lifecycle\" has no instance \"e\"");
+    assert_eq!(unknown.to_string(), "instance \"e\" not found in machine \"lifecycle\"");
 }
 
 #[test]
@@ -217,7 +217,7 @@ fn history(registry: &Registry, from: Option<u64>, limit: usize) -> String {
 }
 
 #[test]
-fn history_is_in_order_of_the_log_and_what_is_forgotten_is_said() {
+fn history_is_ordered_and_reports_evictions() {
     let mut driver = Driver::new(Limits { max_history_bytes_per_instance: 1_000, ..small() });
     driver.line("create lifecycle/7");
     driver.line("propose lifecycle/7 stop");
@@ -234,13 +234,13 @@ fn history_is_in_order_of_the_log_and_what_is_forgotten_is_said() {
     driver.line("propose lifecycle/7 reset");
     let kept = "start 2 (no_transition 2) (no_transition 2) stop 3 reset 4 > None, 1 forgotten";
     assert_eq!(history(&driver.registry, None, 10), kept);
-    let compacted = "revision 1 is compacted: the oldest that is kept is 2";
+    let compacted = "revision 1 has been compacted; the oldest available revision is 2";
     assert_eq!(history(&driver.registry, Some(1), 10), compacted);
     assert_eq!(history(&driver.registry, Some(0), 10), compacted, "there is no revision 0");
 }
 
 #[test]
-fn history_keeps_who_what_and_when_within_its_bytes() {
+fn history_keeps_metadata_within_its_byte_limit() {
     let mut driver = Driver::new(small());
     driver.line("create lifecycle/7");
     driver.actor = Some("ann".to_owned());
@@ -279,7 +279,7 @@ fn instances_are_shown_with_the_events_that_they_handle() {
 /// Replies are stored in the replicated state, which must be identical on all nodes.
 /// So a reply must contain no error message, because the wording may differ between releases.
 #[test]
-fn a_reply_contains_no_text_of_a_message() {
+fn replies_contain_no_message_text() {
     let mut driver = Driver::new(Limits::default());
     driver.line("create lifecycle/7");
     for line in [
@@ -297,7 +297,7 @@ fn a_reply_contains_no_text_of_a_message() {
         let (mut bytes, words) = (Vec::new(), summary(&reply));
         reply.encode(&mut bytes);
         let text = String::from_utf8_lossy(&bytes);
-        for word in ["no ", "not ", "did you", "expected", "handle", "already_exists", "checked"] {
+        for word in ["no ", "not ", "did you", "expected", "handle", "already_exists", "validate", "unknown", "allowed"] {
             assert!(!text.contains(word), "{line}: {text:?} holds {word:?} of {words:?}");
         }
     }

@@ -9,7 +9,7 @@ use quorate_replica::request::RequestId;
 use quorate_replica::state_machine::StateMachine;
 use ring::signature::{Ed25519KeyPair, KeyPair};
 
-use crate::snapshot::snapshot_bytes;
+use crate::store::snapshot::snapshot_bytes;
 use crate::support::{Driver, summary};
 
 const INSTANCE: &str = "create lifecycle/7";
@@ -85,7 +85,7 @@ fn the_request_id_of_a_signed_proposal_never_changes() {
 }
 
 #[test]
-fn a_manipulated_proposal_changes_nothing_when_it_is_applied() {
+fn tampered_proposals_have_no_effect() {
     let mut driver = cluster();
     let before = snapshot_bytes(&driver.registry);
     let good = sign(&start(), 1);
@@ -107,7 +107,7 @@ fn a_manipulated_proposal_changes_nothing_when_it_is_applied() {
         let signed = SignedProposal { text: good.text.replacen(from, to, 1), ..good.clone() };
         assert_ne!(signed, good, "{from}");
         let summary = apply(&mut driver, &signed);
-        let refused = summary.contains("does not fit the text") || summary.starts_with("payload_invalid");
+        let refused = summary.contains("invalid signature") || summary.starts_with("payload_invalid");
         assert!(refused, "{from} -> {to}: {summary}");
     }
     // Even without tampering, a signed proposal must be rejected if its key, cluster, signer, expiry or format is wrong.
@@ -117,12 +117,12 @@ fn a_manipulated_proposal_changes_nothing_when_it_is_applied() {
         sign(&text, seed)
     };
     for (signed, why) in [
-        (with(&|_| {}, 2), "does not fit the text"),
+        (with(&|_| {}, 2), "invalid signature"),
         (with(&|text| text.cluster = "c2".to_owned(), 1), "another cluster"),
         (with(&|text| text.by = "cat".to_owned(), 1), "no key"),
         (with(&|text| text.by = "bob".to_owned(), 2), "role proposer"),
         (with(&|text| text.machine = "door".to_owned(), 1), "role proposer"),
-        (with(&|text| text.until_ms = 7_000, 1), "time limit"),
+        (with(&|text| text.until_ms = 7_000, 1), "expired"),
         (with(&|text| text.purpose = "quorate definition 1".to_owned(), 1), "payload_invalid"),
         (with(&|text| text.key = String::new(), 1), "payload_invalid"),
         (with(&|text| text.proposal.to = Some("Running".to_owned()), 1), "payload_invalid"),
@@ -133,14 +133,14 @@ fn a_manipulated_proposal_changes_nothing_when_it_is_applied() {
     for request_id in [None, Some(RequestId::Key("k1".into()))] {
         driver.request_id = request_id;
         let summary = summary(&driver.apply(&Command::Signed(good.clone())));
-        assert!(summary.contains("request id is not the signed one"), "{summary}");
+        assert!(summary.contains("request id does not match"), "{summary}");
     }
     assert!(snapshot_bytes(&driver.registry) == before, "no refused proposal is in the state");
     assert_eq!(apply(&mut driver, &good), "Init -start-> Running r2");
 }
 
 #[test]
-fn a_signed_proposal_is_applied_once_also_when_its_answer_is_forgotten() {
+fn replays_are_rejected_after_the_cached_reply_expires() {
     let mut driver = cluster();
     let mut text = start();
     text.proposal.expect = None;
@@ -148,7 +148,7 @@ fn a_signed_proposal_is_applied_once_also_when_its_answer_is_forgotten() {
     assert_eq!(apply(&mut driver, &signed), "Init -start-> Running r2");
     driver.line("propose lifecycle/7 stop");
     driver.line("propose lifecycle/7 reset");
-    assert!(apply(&mut driver, &signed).contains("applied before"));
+    assert!(apply(&mut driver, &signed).contains("already applied"));
     text.key = "k2".to_owned();
     assert_eq!(apply(&mut driver, &sign(&text, 1)), "Init -start-> Running r5");
 }

@@ -1,5 +1,5 @@
 //! Random expressions, payloads and conditions never cause a panic. To run more cases:
-//! `QUORATE_FUZZ_CASES=1000000 cargo test --release -p quorate-machine --test it fuzz`.
+//! `QUORATE_FUZZ_CASES=1000000 cargo test --release -p quorate-machine --test it model::fuzz`.
 
 use quorate_api::proposal::Expect;
 use quorate_machine::{Command, Filter, Format, ProposeCommand, Registry, TakeCommand, Trigger, parse};
@@ -7,10 +7,10 @@ use quorate_raft::types::{EntryId, Index, Term};
 use quorate_replica::state_machine::{Context, StateMachine};
 use serde_json::{Value, json};
 
-use crate::xstate::Random;
+use super::xstate::Random;
 
 #[test]
-fn random_expressions_and_payloads_are_answered() {
+fn random_expressions_and_payloads_never_panic() {
     let cases = std::env::var("QUORATE_FUZZ_CASES").map_or(2_000, |cases| cases.parse().unwrap());
     let mut accepted = 0;
     for seed in 1..=cases {

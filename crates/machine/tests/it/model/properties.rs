@@ -7,7 +7,7 @@ use quorate_api::history::HistoryKind;
 use quorate_machine::{Filter, Limits, Registry};
 use quorate_replica::state_machine::StateMachine;
 
-use crate::snapshot::snapshot_bytes;
+use crate::store::snapshot::snapshot_bytes;
 use crate::support::Driver;
 
 const STATES: &str = "[states.A]\non.go = \"B\"\non.stay = \"A\"\n[states.B]\non.back = \"A\"\non.stay = \"ignore\"\non.end = \"C\"\n\
@@ -98,7 +98,7 @@ proptest! {
     #![proptest_config(ProptestConfig::with_cases(200))]
 
     #[test]
-    fn whatever_is_proposed_two_nodes_agree_and_every_count_is_right(
+    fn replicas_agree_and_counts_are_exact(
         commands in prop::collection::vec((0..6u8, 0..4u8, any::<u8>()), 1..80),
         restart in any::<prop::sample::Index>(),
     ) {

@@ -5,8 +5,8 @@ use quorate_api::history::HistoryKind;
 use quorate_machine::{Command, FeedEvent, Limits, QueryError, Registry, Reply, WebhookChange};
 use quorate_replica::state_machine::StateMachine;
 
-use crate::contexts::{MINUTE_MS, create, driver};
-use crate::snapshot::snapshot_bytes;
+use crate::apply::contexts::{MINUTE_MS, create, driver};
+use crate::store::snapshot::snapshot_bytes;
 use crate::support::{Driver, propose, summary};
 
 /// Formats an event as a short line for assertions.
@@ -47,7 +47,7 @@ fn start(registry: &Registry) -> Place {
 }
 
 #[test]
-fn each_change_is_there_once_and_in_order() {
+fn each_change_appears_once_and_in_order() {
     let mut driver = driver();
     for id in ["1", "2"] {
         create(&mut driver, id, r#"{"customer":"c1","amount":30}"#);
@@ -86,7 +86,7 @@ fn each_change_is_there_once_and_in_order() {
 }
 
 #[test]
-fn old_events_make_room_and_a_restored_node_has_the_same_ones() {
+fn eviction_is_the_same_after_a_restore() {
     let limits = Limits { max_feed_bytes: 4_000, ..Limits::default() };
     let mut driver = Driver::new(limits.clone());
     driver.line("create lifecycle/a");
@@ -155,7 +155,7 @@ fn a_report_counts_only_until_an_operator_changes_the_webhook() {
 
 /// Events that were rolled back do not count towards the memory limit of the feed.
 #[test]
-fn a_failed_transaction_takes_no_room_from_other_events() {
+fn rolled_back_events_use_no_capacity() {
     let mut driver = Driver::new(Limits { max_feed_bytes: 4_000, ..Limits::default() });
     driver.line("create lifecycle/a");
     let first = start(&driver.registry);

@@ -6,7 +6,7 @@ use quorate_machine::{
 };
 use quorate_replica::state_machine::StateMachine;
 
-use crate::snapshot::snapshot_bytes;
+use crate::store::snapshot::snapshot_bytes;
 use crate::support::{Driver, summary};
 
 /// Adds a principal with one role. If `token` is 0, the principal uses a certificate instead of a token.
@@ -111,4 +111,19 @@ fn no_order_of_changes_empties_the_table_or_lets_a_former_operator_act() {
     };
     assert_eq!(revoke_ann(Some("ann"), Some(Hash([1; 32]))), "Forbidden", "an old token of the same name");
     assert_eq!(revoke_ann(None, None), "Done", "the settings name an operator");
+}
+
+#[test]
+fn the_observer_sees_every_change_and_every_restore() {
+    let (sender, receiver) = std::sync::mpsc::channel();
+    let mut driver = Driver::new(Limits::default());
+    driver.registry.observe_principals(move |principals| sender.send(principals.len()).unwrap());
+    add(&mut driver, "ann", 1, "reader");
+    let snapshot = snapshot_bytes(&driver.registry);
+    revoke(&mut driver, "nobody");
+    revoke(&mut driver, "ann");
+    driver.registry.clone().restore(&mut &snapshot[..]).unwrap();
+    driver.registry.restore(&mut &snapshot[..]).unwrap();
+    add(&mut driver, "bob", 2, "reader");
+    assert_eq!(receiver.try_iter().collect::<Vec<_>>(), [1, 0, 1, 2]);
 }

@@ -55,7 +55,7 @@ fn everything(registry: &Registry) -> String {
 }
 
 #[test]
-fn a_restored_registry_answers_and_goes_on_as_the_one_that_wrote_the_snapshot() {
+fn a_restored_registry_behaves_like_the_original() {
     let mut one = full();
     let bytes = snapshot_bytes(&one.registry);
     let mut other = Driver::new(Limits {
@@ -94,7 +94,7 @@ fn a_snapshot_is_not_touched_by_what_is_applied_after_it() {
 }
 
 #[test]
-fn the_last_bytes_tell_the_number_of_definitions_and_instances() {
+fn totals_are_read_from_the_last_bytes() {
     let bytes = snapshot_bytes(&full().registry);
     assert_eq!(snapshot_totals(&bytes), Some((3, 3)));
     assert_eq!(snapshot_totals(&bytes[bytes.len() - 40..]), Some((3, 3)));
@@ -104,7 +104,7 @@ fn the_last_bytes_tell_the_number_of_definitions_and_instances() {
 }
 
 #[test]
-fn what_follows_a_snapshot_in_its_source_stays_unread() {
+fn restore_stops_at_the_end_record() {
     let bytes = [&snapshot_bytes(&full().registry)[..], b"what follows"].concat();
     let mut source = &bytes[..];
     Registry::new().restore(&mut source).unwrap();
@@ -112,12 +112,12 @@ fn what_follows_a_snapshot_in_its_source_stays_unread() {
 }
 
 #[test]
-fn the_form_of_a_snapshot_changes_only_on_purpose() {
+fn the_snapshot_format_is_pinned() {
     // The hash below detects changes of the snapshot format.
     // After the first release, a changed format needs a new version number, and the old format must stay readable.
     use sha2::Digest;
     let hash = quorate_machine::Hash(sha2::Sha256::digest(snapshot_bytes(&full().registry)).into());
-    assert_eq!(hash.to_string(), "3a009278cb0a760238d8d4c3286d221e1372f873f2e10727b85ee44be3c9da8e");
+    assert_eq!(hash.to_string(), "8687d7b6b567081858bf7e33dff7d4814f0be63f897f731bb72a8e561ede4791");
 }
 
 #[test]
@@ -138,4 +138,48 @@ fn a_torn_snapshot_is_refused_and_a_flipped_bit_never_panics() {
             }
         }
     }
+}
+
+/// Intact records in the wrong place get past the decoder, so the checks behind it must catch them.
+#[test]
+fn a_dropped_or_repeated_record_is_refused() {
+    let bytes = snapshot_bytes(&full().registry);
+    let mut start = b"QREG\x01".len();
+    while start < bytes.len() {
+        let end = start + 4 + u32::from_le_bytes(bytes[start..start + 4].try_into().unwrap()) as usize;
+        let dropped = [&bytes[..start], &bytes[end..]].concat();
+        assert!(Registry::new().restore(&mut &dropped[..]).is_err(), "dropped at {start}");
+        let repeated = [&bytes[..end], &bytes[start..]].concat();
+        assert!(end == bytes.len() || Registry::new().restore(&mut &repeated[..]).is_err(), "repeated at {start}");
+        start = end;
+    }
+}
+
+#[test]
+fn every_type_of_context_value_survives_a_snapshot() {
+    let mut driver = Driver::new(Limits::default());
+    driver.define(
+        r#"
+        format = 1
+        machine = "m"
+        version = 1
+        initial = "A"
+        states.A.type = "final"
+        [context]
+        unset = { type = "int", optional = true }
+        no = { type = "bool", default = false }
+        zero = { type = "int", default = 0 }
+        low = { type = "int", default = -9223372036854775808 }
+        blank = { type = "string", default = "" }
+        empty = { type = "list", items = "int", default = [] }
+        bools = { type = "list", items = "bool", default = [false, true] }
+        ints = { type = "list", items = "int", default = [0, -1] }
+        strings = { type = "list", items = "string", default = ["", "é"] }
+        "#,
+    );
+    driver.line("create m/1");
+    let mut restored = Registry::new();
+    restored.restore(&mut &snapshot_bytes(&driver.registry)[..]).unwrap();
+    assert_eq!(restored.instance("m", "1").unwrap().context.len(), 8);
+    assert_eq!(everything(&restored), everything(&driver.registry));
 }

@@ -1,0 +1,49 @@
+//! Reads the `migrate` section.
+
+use std::collections::{BTreeMap};
+
+use crate::check::document::{StateReader};
+use crate::check::keys::{MIGRATION_KEYS, check_keys};
+use crate::check::members::{find, object, string};
+use crate::check::wording::{join};
+use crate::check::{fields};
+use crate::definition::{Migration};
+use crate::expr::parser::{Declarations};
+use crate::field::{Field};
+use crate::syntax::tree::{Member, Value};
+
+impl StateReader<'_, '_> {
+    /// Reads the `migrate` section: the rules for moving instances of an older version to this version.
+    pub(crate) fn migration(&mut self, found: &Member) -> Option<Migration> {
+        let members = object(&found.item, "migrate", self.report)?;
+        check_keys(members, "migrate", &MIGRATION_KEYS, self.report);
+        let from = match find(members, "from").map(|from| &from.item.value) {
+            Some(Value::Int(from @ 1..)) => from.unsigned_abs(),
+            _ => {
+                let hint = Some("set `from` to an older version, for example `from = 1`".to_owned());
+                self.report.error(found.key_span, "migrate", "`migrate` requires a `from` of at least 1", hint);
+                return None;
+            }
+        };
+        let mut states = BTreeMap::new();
+        let renamed =
+            find(members, "states").and_then(|states| object(&states.item, "migrate.states", self.report));
+        for member in renamed.unwrap_or_default() {
+            let path = join("migrate.states", &member.key);
+            let Some(target) = string(&member.item, &path, self.report) else { continue };
+            if self.is_target(target, member.item.span, &path) && target != member.key {
+                states.insert(member.key.clone(), target.to_owned());
+            }
+        }
+        let context = find(members, "context")
+            .map_or_else(Vec::new, |context| fields::read(context, "migrate.context", self.report));
+        let is_own = |field: &&Field| context.iter().all(|old| old.name != field.name);
+        let mut readable: Vec<Field> =
+            context.iter().chain(self.context.iter().filter(is_own)).cloned().collect();
+        readable.sort_by(|a, b| a.name.cmp(&b.name));
+        let names = Declarations { context: &readable, event: None };
+        let assign =
+            find(members, "assign").map_or_else(Vec::new, |found| self.assignments(found, "migrate", names));
+        Some(Migration { from, states, context, readable, assign })
+    }
+}

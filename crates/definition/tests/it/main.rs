@@ -1,0 +1,14 @@
+//! Tests of the definition language through its public API.
+
+#![allow(
+    clippy::unwrap_used,
+    clippy::wildcard_enum_match_arm,
+    clippy::too_many_lines,
+    reason = "a test stops at what it did not expect, and expected text is long"
+)]
+
+mod canonical;
+mod diagram;
+mod object;
+mod parse;
+mod parse_limits;

@@ -1,0 +1,81 @@
+//! `Define`: adds a version of a machine.
+
+use std::sync::{Arc};
+
+use quorate_definition::{Definition, Hash};
+use quorate_replica::state_machine::{Context};
+
+use crate::command::reply::{DefineOutcome, Defined, Reply};
+use crate::registry::{Registry};
+use crate::store::feed::{EventKind};
+use crate::store::instance::{RecordMeta};
+
+impl Registry {
+    pub(crate) fn define(&mut self, context: &Context, canonical_json: &str, hash: Hash) -> Reply {
+        let (outcome, machine, version) = match verify_and_parse(canonical_json, hash) {
+            Ok(definition) => {
+                let (name, version) = (definition.name().to_owned(), definition.version());
+                let outcome = self.outcome_of(&definition);
+                if outcome == DefineOutcome::New {
+                    self.feed.emit_machine_event(
+                        &definition,
+                        EventKind::Defined,
+                        RecordMeta::new(context, None),
+                    );
+                    self.add_definition(Arc::new(definition));
+                }
+                (outcome, name, version)
+            }
+            Err(outcome) => (outcome, String::new(), 0),
+        };
+        let (index, term) = (context.entry.index.0, context.entry.term.0);
+        Reply::Defined(Defined { outcome, machine, version, hash, index, term })
+    }
+
+    /// Decides whether the registry adds a valid definition. The registry does not add it if the same or a newer version of the machine exists, or if
+    /// a size limit is reached.
+    fn outcome_of(&self, definition: &Definition) -> DefineOutcome {
+        if let Some(machine) = self.machines.get(definition.name()) {
+            if let Some(existing) = machine.versions.get(&definition.version()) {
+                return if existing.hash() == definition.hash() {
+                    DefineOutcome::Unchanged
+                } else {
+                    DefineOutcome::VersionTaken { hash: existing.hash() }
+                };
+            }
+            let latest = machine.latest().version();
+            if definition.version() < latest {
+                return DefineOutcome::NotNewer { latest };
+            }
+        }
+        if let Some((state, version)) = self.unknown_old_state(definition) {
+            return DefineOutcome::UnknownOldState { state, version };
+        }
+        let definitions: usize = self.machines.values().map(|machine| machine.versions.len()).sum();
+        if definitions >= self.limits.max_definitions {
+            return DefineOutcome::LimitReached { max_definitions: self.limits.max_definitions };
+        }
+        if self.bytes() >= self.limits.max_bytes {
+            return DefineOutcome::Full { max_bytes: self.limits.max_bytes };
+        }
+        DefineOutcome::New
+    }
+
+    /// Checks the state renames in `migrate.states`: each old name must be a state of the old version. Returns the first unknown name and the old
+    /// version's number.
+    fn unknown_old_state(&self, definition: &Definition) -> Option<(String, u64)> {
+        let migration = definition.migration()?;
+        let old = self.machines.get(definition.name())?.versions.get(&migration.from)?;
+        let unknown = migration.states.keys().find(|state| old.state(state).is_none())?;
+        Some((unknown.clone(), migration.from))
+    }
+}
+
+/// Checks that `hash` is the hash of `canonical_json`, then parses that text as a definition.
+fn verify_and_parse(canonical_json: &str, hash: Hash) -> Result<Definition, DefineOutcome> {
+    let actual = Hash::of(&[canonical_json.as_bytes()]);
+    if actual != hash {
+        return Err(DefineOutcome::HashMismatch { actual });
+    }
+    Definition::from_canonical_json(canonical_json).map_err(|_| DefineOutcome::Invalid)
+}

@@ -1,0 +1,134 @@
+//! The effect of each command on the registry.
+//!
+//! [`fire`](mod@fire) decides a proposal without changing anything, with the help of [`payload`]. [`define`], [`propose`], [`signed`], [`take`] (with
+//! [`condition`]), [`transaction`], [`migration`], [`delete`] and [`timeout`] carry commands out. All work is charged to a meter; see [`cost`].
+//!
+//! Every node runs this code and must store the same reply. Replies therefore hold data, never message text or suggestions.
+
+pub(crate) mod condition;
+pub(crate) mod cost;
+pub(crate) mod define;
+pub(crate) mod delete;
+pub(crate) mod fire;
+pub(crate) mod migration;
+pub(crate) mod payload;
+pub(crate) mod propose;
+pub(crate) mod signed;
+pub(crate) mod take;
+pub(crate) mod timeout;
+pub(crate) mod transaction;
+
+use quorate_definition::meter::{Meter};
+use quorate_definition::{Definition};
+use quorate_replica::state_machine::{Context};
+
+use crate::command::error::{CheckError};
+use crate::command::reason::{Reason};
+use crate::command::reply::{DefineOutcome, Defined, InstanceState, Rejected, Reply, TableChanged};
+use crate::command::table_outcome::{TableOutcome};
+use crate::command::{Command};
+use crate::registry::{Registry};
+use crate::store::instance::{Instance, RecordMeta};
+use crate::store::principals::{AccessChange};
+
+/// The most bytes of event names in a rejection. Replies are cached for retries, and large ones would evict those of other clients.
+const MAX_ALLOWED_BYTES: usize = 4 << 10;
+
+impl Registry {
+    /// Validates and applies a command.
+    pub(crate) fn dispatch(&mut self, context: &Context, command: Command) -> Reply {
+        // Callers validate commands before proposing them, but the log may contain anything. A signed proposal is validated when it is parsed.
+        if !matches!(command, Command::Signed(_))
+            && let Err(error) = command.check()
+        {
+            return reject_invalid(context, &command, &error);
+        }
+        let meter = &Meter::default();
+        match command {
+            Command::Define { canonical_json, hash } => self.define(context, &canonical_json, hash),
+            Command::Create { machine, id, context: given } => {
+                self.create(context, machine, id, given.as_deref(), meter)
+            }
+            Command::Propose(proposal) => {
+                self.propose(context, proposal, |data| RecordMeta::new(context, data), meter)
+            }
+            Command::Signed(signed) => self.propose_signed(context, signed, meter),
+            Command::Take(take) => self.take(context, take, meter),
+            Command::Transact(steps) => self.transact(context, steps, meter),
+            Command::Delete { machine, id, force } => self.delete(context, machine, id, force, meter),
+            Command::Drop { machine } => self.drop_machine(context, &machine),
+            Command::Migrate { machine, after } => self.migrate(context, &machine, after.as_deref(), meter),
+            Command::Access(change) => table_reply(context, self.change_access(change)),
+            Command::AccessBy { change, requester } => {
+                let denied = self.principals.authorize(&change, &requester);
+                table_reply(context, denied.unwrap_or_else(|| self.change_access(change)))
+            }
+            Command::Webhook { name, change } => {
+                let end = self.feed.end().expect("the feed starts before the first command is applied");
+                table_reply(context, self.webhooks.apply(context.entry.index.0, name, change, end))
+            }
+        }
+    }
+
+    fn change_access(&mut self, change: AccessChange) -> TableOutcome {
+        let outcome = self.principals.apply(change, self.limits.max_principals);
+        if outcome == TableOutcome::Done {
+            self.notify_principals();
+        }
+        outcome
+    }
+}
+
+/// Builds the reply to a command that fails [`Command::check`].
+fn reject_invalid(context: &Context, command: &Command, error: &CheckError) -> Reply {
+    match command {
+        Command::Define { hash, .. } => Reply::Defined(Defined {
+            outcome: DefineOutcome::Invalid,
+            machine: String::new(),
+            version: 0,
+            hash: *hash,
+            index: context.entry.index.0,
+            term: context.entry.term.0,
+        }),
+        Command::Access(_) | Command::AccessBy { .. } | Command::Webhook { .. } => {
+            table_reply(context, TableOutcome::Invalid)
+        }
+        Command::Create { .. }
+        | Command::Propose(_)
+        | Command::Signed(_)
+        | Command::Take(_)
+        | Command::Transact(_)
+        | Command::Delete { .. }
+        | Command::Drop { .. }
+        | Command::Migrate { .. } => reject(context, "", Reason::invalid(error), None),
+    }
+}
+
+fn table_reply(context: &Context, outcome: TableOutcome) -> Reply {
+    Reply::Table(TableChanged { outcome, index: context.entry.index.0, term: context.entry.term.0 })
+}
+
+pub(crate) fn reject(context: &Context, machine: &str, reason: Reason, instance: Option<InstanceState>) -> Reply {
+    let (index, term) = (context.entry.index.0, context.entry.term.0);
+    Reply::Rejected(Rejected { machine: machine.to_owned(), reason, instance, index, term })
+}
+
+pub(crate) fn machine_not_found(context: &Context, machine: &str) -> Reply {
+    reject(context, machine, Reason::MachineNotFound { machine: machine.to_owned() }, None)
+}
+
+pub(crate) fn instance_not_found(context: &Context, machine: &str, id: String) -> Reply {
+    reject(context, machine, Reason::InstanceNotFound { machine: machine.to_owned(), id }, None)
+}
+
+/// Describes an instance for a rejection. This is not metered: it looks at each event once, and at most once per log entry.
+pub(crate) fn state_of(definition: &Definition, instance: &Instance) -> InstanceState {
+    let allowed: Vec<&str> = definition.allowed(instance.state).collect();
+    let is_small = allowed.iter().map(|event| event.len()).sum::<usize>() <= MAX_ALLOWED_BYTES;
+    InstanceState {
+        state: definition.state_name(instance.state).to_owned(),
+        revision: instance.revision,
+        version: instance.version,
+        allowed: is_small.then(|| allowed.into_iter().map(str::to_owned).collect()),
+    }
+}

@@ -1,0 +1,70 @@
+//! Completes a rejection with the details that `apply` leaves out.
+
+use quorate_api::outcome::{Rejection};
+use quorate_definition::expr::{Expression};
+use quorate_definition::{Definition, did_you_mean};
+
+use crate::command::reason::{FieldSource, Reason};
+use crate::command::reply::{Rejected};
+use crate::registry::{Registry};
+use crate::store::query::{QueryError};
+
+/// The most names that a suggestion considers, because `apply` waits while a query runs.
+pub(crate) const MAX_SUGGESTION_CANDIDATES: usize = 100;
+
+impl Registry {
+    /// Converts a rejection for a client, adding a "did you mean" hint, the error in a `where` expression, and any missing list of allowed events.
+    ///
+    /// Needed only if [`Rejected::needs_lookup`]. A stale registry will do: what it does not know is left out.
+    pub fn describe(&self, rejected: Rejected) -> Rejection {
+        let version = rejected.instance.as_ref().map(|instance| instance.version);
+        let definition = self.machines.get(rejected.machine.as_str()).and_then(|machine| match version {
+            Some(version) => machine.versions.get(&version),
+            None => Some(machine.latest()),
+        });
+        let definition = definition.map(AsRef::as_ref);
+        let detail = self.detail(&rejected.reason, definition);
+        let mut rejection = Rejection::from(rejected);
+        if let Some(detail) = detail {
+            rejection.detail = detail;
+        }
+        if let (None, Some(definition), Some(state)) = (&rejection.allowed, definition, &rejection.state) {
+            rejection.allowed = definition.state(state).map(|state| definition.allowed(state).map(str::to_owned).collect());
+        }
+        rejection
+    }
+
+    fn detail(&self, reason: &Reason, definition: Option<&Definition>) -> Option<String> {
+        if let Reason::InvalidCondition { condition } = reason {
+            let error = Expression::parse_filter(condition, definition?.context()).err()?;
+            return Some(QueryError::Condition { what: error.describe(condition) }.to_string());
+        }
+        let name = reason.unknown_name()?;
+        let similar = did_you_mean(name, self.known_names(reason, definition)?.take(MAX_SUGGESTION_CANDIDATES))?;
+        // The name may have been defined since the rejection.
+        (similar != name).then(|| format!("{reason}; did you mean {similar:?}?"))
+    }
+
+    #[expect(clippy::wildcard_enum_match_arm, reason = "most reasons are not about a name")]
+    fn known_names<'a>(
+        &'a self,
+        reason: &Reason,
+        definition: Option<&'a Definition>,
+    ) -> Option<Box<dyn Iterator<Item = &'a str> + 'a>> {
+        if let Reason::MachineNotFound { .. } = reason {
+            return Some(Box::new(self.machines.keys().map(AsRef::as_ref)));
+        }
+        let definition = definition?;
+        let fields = match reason {
+            Reason::UnknownEvent { .. } => return Some(Box::new(definition.events())),
+            Reason::UnknownState { .. } => {
+                return Some(Box::new(definition.states().map(|state| definition.state_name(state))));
+            }
+            Reason::InvalidField { source: FieldSource::Payload { event }, .. } => {
+                definition.payload(definition.event(event)?)?
+            }
+            _ => definition.context(),
+        };
+        Some(Box::new(fields.iter().map(|field| field.name.as_str())))
+    }
+}

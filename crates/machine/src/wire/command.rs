@@ -1,0 +1,270 @@
+//! The encoding of commands, as they are stored in the log.
+
+use bytes::Bytes;
+use prost::{Message, Oneof};
+use quorate_api::proposal::Expect;
+use quorate_replica::state_machine::{Codec, DecodeError};
+
+use super::tables::{AccessProto, WebhookChangeProto};
+use super::{Strings, array, decode, decode_steps, encode, hash, required};
+use crate::command::signed::SignedProposal;
+use crate::command::{Command, ProposeCommand, TakeCommand, Trigger};
+
+#[derive(Clone, PartialEq, Message)]
+struct CommandProto {
+    #[prost(oneof = "CommandKind", tags = "1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11")]
+    kind: Option<CommandKind>,
+}
+
+#[derive(Clone, PartialEq, Oneof)]
+enum CommandKind {
+    #[prost(message, tag = "1")]
+    Define(DefineProto),
+    #[prost(message, tag = "2")]
+    Create(CreateProto),
+    #[prost(message, tag = "3")]
+    Propose(ProposeProto),
+    #[prost(message, tag = "4")]
+    Signed(SignedProto),
+    #[prost(message, tag = "5")]
+    Take(TakeProto),
+    #[prost(message, tag = "6")]
+    Transact(TransactProto),
+    #[prost(message, tag = "7")]
+    Delete(DeleteProto),
+    #[prost(string, tag = "8")]
+    Drop(String),
+    #[prost(message, tag = "9")]
+    Migrate(MigrateProto),
+    #[prost(message, tag = "10")]
+    Access(AccessProto),
+    #[prost(message, tag = "11")]
+    Webhook(WebhookChangeProto),
+}
+
+#[derive(Clone, PartialEq, Message)]
+struct DefineProto {
+    #[prost(string, tag = "1")]
+    canonical_json: String,
+    #[prost(bytes = "vec", tag = "2")]
+    hash: Vec<u8>,
+}
+
+#[derive(Clone, PartialEq, Message)]
+struct CreateProto {
+    #[prost(string, tag = "1")]
+    machine: String,
+    #[prost(string, tag = "2")]
+    id: String,
+    #[prost(string, optional, tag = "3")]
+    context: Option<String>,
+}
+
+#[derive(Clone, PartialEq, Message)]
+struct ProposeProto {
+    #[prost(string, tag = "1")]
+    machine: String,
+    #[prost(string, tag = "2")]
+    id: String,
+    #[prost(string, optional, tag = "3")]
+    data: Option<String>,
+    #[prost(uint64, optional, tag = "4")]
+    expect_revision: Option<u64>,
+    #[prost(string, optional, tag = "5")]
+    expect_state: Option<String>,
+    #[prost(message, optional, tag = "6")]
+    roles: Option<Strings>,
+    #[prost(oneof = "TriggerKind", tags = "7, 8, 9")]
+    trigger: Option<TriggerKind>,
+}
+
+#[derive(Clone, PartialEq, Oneof)]
+pub(super) enum TriggerKind {
+    #[prost(string, tag = "7")]
+    Event(String),
+    #[prost(string, tag = "8")]
+    State(String),
+    #[prost(string, tag = "9")]
+    Force(String),
+}
+
+#[derive(Clone, PartialEq, Message)]
+pub(super) struct SignedProto {
+    #[prost(string, tag = "1")]
+    text: String,
+    #[prost(bytes = "vec", tag = "2")]
+    signature: Vec<u8>,
+}
+
+#[derive(Clone, PartialEq, Message)]
+struct TakeProto {
+    #[prost(string, tag = "1")]
+    machine: String,
+    #[prost(string, tag = "2")]
+    state: String,
+    #[prost(string, tag = "3")]
+    event: String,
+    #[prost(string, optional, tag = "4")]
+    condition: Option<String>,
+    #[prost(string, optional, tag = "5")]
+    data: Option<String>,
+    #[prost(message, optional, tag = "6")]
+    roles: Option<Strings>,
+}
+
+#[derive(Clone, PartialEq, Message)]
+struct TransactProto {
+    /// Each is an encoded `CommandProto`.
+    #[prost(bytes = "vec", repeated, tag = "1")]
+    steps: Vec<Vec<u8>>,
+}
+
+#[derive(Clone, PartialEq, Message)]
+struct DeleteProto {
+    #[prost(string, tag = "1")]
+    machine: String,
+    #[prost(string, tag = "2")]
+    id: String,
+    #[prost(bool, tag = "3")]
+    force: bool,
+}
+
+#[derive(Clone, PartialEq, Message)]
+struct MigrateProto {
+    #[prost(string, tag = "1")]
+    machine: String,
+    #[prost(string, optional, tag = "2")]
+    after: Option<String>,
+}
+
+
+impl Codec for Command {
+    fn encode(&self, out: &mut Vec<u8>) {
+        encode(&CommandProto::from(self), out);
+    }
+
+    fn decode(bytes: &Bytes) -> Result<Command, DecodeError> {
+        decode::<CommandProto>(bytes)?.try_into()
+    }
+}
+
+impl From<&Command> for CommandProto {
+    fn from(command: &Command) -> CommandProto {
+        let kind = match command {
+            Command::Define { canonical_json, hash } => {
+                CommandKind::Define(DefineProto { canonical_json: canonical_json.clone(), hash: hash.0.to_vec() })
+            }
+            Command::Create { machine, id, context } => {
+                CommandKind::Create(CreateProto { machine: machine.clone(), id: id.clone(), context: context.clone() })
+            }
+            Command::Propose(proposal) => {
+                let ProposeCommand { machine, id, trigger, data, expect, roles } = proposal.clone();
+                CommandKind::Propose(ProposeProto {
+                    machine,
+                    id,
+                    data,
+                    expect_revision: expect.revision,
+                    expect_state: expect.state,
+                    roles: roles.map(|items| Strings { items }),
+                    trigger: Some(trigger.into()),
+                })
+            }
+            Command::Signed(signed) => CommandKind::Signed(signed.into()),
+            Command::Take(take) => {
+                let TakeCommand { machine, state, event, condition, data, roles } = take.clone();
+                let roles = roles.map(|items| Strings { items });
+                CommandKind::Take(TakeProto { machine, state, event, condition, data, roles })
+            }
+            Command::Transact(steps) => {
+                let steps = steps.iter().map(|step| CommandProto::from(step).encode_to_vec()).collect();
+                CommandKind::Transact(TransactProto { steps })
+            }
+            Command::Delete { machine, id, force } => {
+                CommandKind::Delete(DeleteProto { machine: machine.clone(), id: id.clone(), force: *force })
+            }
+            Command::Drop { machine } => CommandKind::Drop(machine.clone()),
+            Command::Migrate { machine, after } => {
+                CommandKind::Migrate(MigrateProto { machine: machine.clone(), after: after.clone() })
+            }
+            Command::Access(change) => CommandKind::Access(AccessProto::new(change, None)),
+            Command::AccessBy { change, requester } => CommandKind::Access(AccessProto::new(change, Some(requester))),
+            Command::Webhook { name, change } => CommandKind::Webhook(WebhookChangeProto::new(name, change)),
+        };
+        CommandProto { kind: Some(kind) }
+    }
+}
+
+impl TryFrom<CommandProto> for Command {
+    type Error = DecodeError;
+
+    fn try_from(command: CommandProto) -> Result<Command, DecodeError> {
+        Ok(match required(command.kind, "command")? {
+            CommandKind::Define(define) => {
+                Command::Define { canonical_json: define.canonical_json, hash: hash(&define.hash)? }
+            }
+            CommandKind::Create(CreateProto { machine, id, context }) => Command::Create { machine, id, context },
+            CommandKind::Propose(proposal) => Command::Propose(ProposeCommand {
+                machine: proposal.machine,
+                id: proposal.id,
+                trigger: required(proposal.trigger, "event or target state")?.into(),
+                data: proposal.data,
+                expect: Expect { revision: proposal.expect_revision, state: proposal.expect_state },
+                roles: proposal.roles.map(|roles| roles.items),
+            }),
+            CommandKind::Signed(signed) => Command::Signed(signed.try_into()?),
+            CommandKind::Take(TakeProto { machine, state, event, condition, data, roles }) => {
+                let roles = roles.map(|roles| roles.items);
+                Command::Take(TakeCommand { machine, state, event, condition, data, roles })
+            }
+            CommandKind::Transact(transaction) => {
+                let steps = decode_steps::<CommandProto>(&transaction.steps)?;
+                if steps.iter().any(|step| matches!(step.kind, Some(CommandKind::Transact(_)))) {
+                    return Err(DecodeError::new("nested transaction"));
+                }
+                Command::Transact(steps.into_iter().map(Command::try_from).collect::<Result<_, _>>()?)
+            }
+            CommandKind::Delete(DeleteProto { machine, id, force }) => Command::Delete { machine, id, force },
+            CommandKind::Drop(machine) => Command::Drop { machine },
+            CommandKind::Migrate(MigrateProto { machine, after }) => Command::Migrate { machine, after },
+            CommandKind::Access(access) => match access.into_parts()? {
+                (change, None) => Command::Access(change),
+                (change, Some(requester)) => Command::AccessBy { change, requester },
+            },
+            CommandKind::Webhook(change) => change.into_parts().map(|(name, change)| Command::Webhook { name, change })?,
+        })
+    }
+}
+
+impl From<Trigger> for TriggerKind {
+    fn from(trigger: Trigger) -> TriggerKind {
+        match trigger {
+            Trigger::Event(name) => TriggerKind::Event(name),
+            Trigger::State(name) => TriggerKind::State(name),
+            Trigger::Force(name) => TriggerKind::Force(name),
+        }
+    }
+}
+
+impl From<TriggerKind> for Trigger {
+    fn from(trigger: TriggerKind) -> Trigger {
+        match trigger {
+            TriggerKind::Event(name) => Trigger::Event(name),
+            TriggerKind::State(name) => Trigger::State(name),
+            TriggerKind::Force(name) => Trigger::Force(name),
+        }
+    }
+}
+
+impl From<&SignedProposal> for SignedProto {
+    fn from(signed: &SignedProposal) -> SignedProto {
+        SignedProto { text: signed.text.clone(), signature: signed.signature.to_vec() }
+    }
+}
+
+impl TryFrom<SignedProto> for SignedProposal {
+    type Error = DecodeError;
+
+    fn try_from(signed: SignedProto) -> Result<SignedProposal, DecodeError> {
+        Ok(SignedProposal { signature: array(&signed.signature, "signature")?, text: signed.text })
+    }
+}

@@ -1,0 +1,312 @@
+//! The encoding of rejection reasons.
+
+use prost::{Message, Oneof};
+use quorate_definition::expr::{EvalError, EvalErrorKind, Type};
+use quorate_definition::field::{FieldError, FieldErrorKind};
+use quorate_replica::state_machine::DecodeError;
+
+use super::{required, size, variant};
+use crate::command::reason::{FieldSource, Reason};
+use crate::command::signed::SignatureError;
+
+#[derive(Clone, PartialEq, Message)]
+pub(super) struct ReasonProto {
+    #[prost(oneof = "ReasonKind", tags = "1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15, 16, 17, 18, 19, 20, 21, 22, 23")]
+    kind: Option<ReasonKind>,
+}
+
+#[derive(Clone, PartialEq, Oneof)]
+enum ReasonKind {
+    #[prost(string, tag = "1")]
+    MachineNotFound(String),
+    #[prost(message, tag = "2")]
+    InstanceNotFound(InstanceNameProto),
+    #[prost(string, tag = "3")]
+    AlreadyExists(String),
+    #[prost(message, tag = "4")]
+    InstanceLimit(UsageProto),
+    #[prost(message, tag = "5")]
+    MemoryLimit(UsageProto),
+    #[prost(message, tag = "6")]
+    StateLimit(StateLimitProto),
+    #[prost(string, tag = "7")]
+    UnknownEvent(String),
+    #[prost(string, tag = "8")]
+    UnknownState(String),
+    #[prost(message, tag = "9")]
+    NotHandled(NotHandledProto),
+    #[prost(message, tag = "10")]
+    NoPath(NoPathProto),
+    #[prost(string, tag = "11")]
+    Final(String),
+    #[prost(message, tag = "12")]
+    Conflict(ConflictProto),
+    #[prost(message, tag = "13")]
+    Malformed(()),
+    #[prost(message, tag = "14")]
+    TooLarge(()),
+    #[prost(message, tag = "15")]
+    MissingRole(MissingRoleProto),
+    #[prost(message, tag = "16")]
+    GuardFalse(GuardFalseProto),
+    #[prost(string, tag = "17")]
+    InvalidCondition(String),
+    #[prost(string, tag = "18")]
+    NotFinal(String),
+    #[prost(uint64, tag = "19")]
+    InUse(u64),
+    #[prost(message, tag = "20")]
+    OverBudget(()),
+    #[prost(uint32, tag = "21")]
+    Signature(u32),
+    #[prost(message, tag = "22")]
+    InvalidField(InvalidFieldProto),
+    #[prost(message, tag = "23")]
+    Expression(ExpressionProto),
+}
+
+#[derive(Clone, PartialEq, Message)]
+struct InstanceNameProto {
+    #[prost(string, tag = "1")]
+    machine: String,
+    #[prost(string, tag = "2")]
+    id: String,
+}
+
+#[derive(Clone, PartialEq, Message)]
+struct UsageProto {
+    #[prost(uint64, tag = "1")]
+    used: u64,
+    #[prost(uint64, tag = "2")]
+    limit: u64,
+}
+
+#[derive(Clone, PartialEq, Message)]
+struct StateLimitProto {
+    #[prost(string, tag = "1")]
+    state: String,
+    #[prost(uint64, tag = "2")]
+    max: u64,
+    #[prost(string, optional, tag = "3")]
+    group: Option<String>,
+}
+
+#[derive(Clone, PartialEq, Message)]
+struct NotHandledProto {
+    #[prost(string, tag = "1")]
+    state: String,
+    #[prost(string, tag = "2")]
+    event: String,
+}
+
+#[derive(Clone, PartialEq, Message)]
+struct NoPathProto {
+    #[prost(string, tag = "1")]
+    state: String,
+    #[prost(string, tag = "2")]
+    to: String,
+}
+
+#[derive(Clone, PartialEq, Message)]
+struct ConflictProto {
+    #[prost(string, optional, tag = "1")]
+    expected_state: Option<String>,
+    #[prost(uint64, optional, tag = "2")]
+    expected_revision: Option<u64>,
+    #[prost(string, tag = "3")]
+    state: String,
+    #[prost(uint64, tag = "4")]
+    revision: u64,
+}
+
+#[derive(Clone, PartialEq, Message)]
+struct MissingRoleProto {
+    #[prost(string, tag = "1")]
+    event: String,
+    #[prost(string, repeated, tag = "2")]
+    roles: Vec<String>,
+}
+
+#[derive(Clone, PartialEq, Message)]
+struct GuardFalseProto {
+    #[prost(string, tag = "1")]
+    event: String,
+    #[prost(string, tag = "2")]
+    guard: String,
+}
+
+#[derive(Clone, PartialEq, Message)]
+struct ExpressionProto {
+    #[prost(string, tag = "1")]
+    text: String,
+    #[prost(uint64, tag = "2")]
+    at: u64,
+    #[prost(uint32, tag = "3")]
+    kind: u32,
+}
+
+#[derive(Clone, PartialEq, Message)]
+struct InvalidFieldProto {
+    #[prost(string, tag = "1")]
+    field: String,
+    #[prost(oneof = "SourceKind", tags = "2, 3, 4, 5")]
+    source: Option<SourceKind>,
+    #[prost(oneof = "ConstraintKind", tags = "6, 7, 8, 9, 10, 11, 12, 13")]
+    constraint: Option<ConstraintKind>,
+}
+
+#[derive(Clone, PartialEq, Oneof)]
+enum SourceKind {
+    #[prost(message, tag = "2")]
+    Context(()),
+    #[prost(string, tag = "3")]
+    Payload(String),
+    #[prost(message, tag = "4")]
+    Assignment(()),
+    #[prost(message, tag = "5")]
+    Migration(()),
+}
+
+#[derive(Clone, PartialEq, Oneof)]
+enum ConstraintKind {
+    #[prost(uint32, tag = "6")]
+    Missing(u32),
+    #[prost(message, tag = "7")]
+    Unknown(()),
+    #[prost(uint32, tag = "8")]
+    WrongType(u32),
+    #[prost(sint64, tag = "9")]
+    TooSmall(i64),
+    #[prost(sint64, tag = "10")]
+    TooLarge(i64),
+    #[prost(sint64, tag = "11")]
+    TooLong(i64),
+    #[prost(sint64, tag = "12")]
+    TooManyItems(i64),
+    #[prost(message, tag = "13")]
+    ContextTooLarge(()),
+}
+
+
+const SIGNATURE_ERRORS: [SignatureError; 7] = {
+    use SignatureError::{Expired, Invalid, NoRole, OtherCluster, OtherRequest, Repeated, UnknownKey};
+    [UnknownKey, Invalid, OtherCluster, NoRole, Expired, OtherRequest, Repeated]
+};
+
+const EVAL_ERRORS: [EvalErrorKind; 6] = {
+    use EvalErrorKind::{Cost, DivisionByZero, IndexOutOfRange, Null, Overflow, TooLong};
+    [Overflow, DivisionByZero, Null, IndexOutOfRange, TooLong, Cost]
+};
+
+const TYPES: [Type; 8] =
+    [Type::Null, Type::Bool, Type::Int, Type::String, Type::BoolList, Type::IntList, Type::StringList, Type::EmptyList];
+
+impl From<Reason> for ReasonProto {
+    fn from(reason: Reason) -> ReasonProto {
+        let kind = match reason {
+            Reason::MachineNotFound { machine } => ReasonKind::MachineNotFound(machine),
+            Reason::InstanceNotFound { machine, id } => ReasonKind::InstanceNotFound(InstanceNameProto { machine, id }),
+            Reason::AlreadyExists { id } => ReasonKind::AlreadyExists(id),
+            Reason::InstanceLimit { instances, max_instances } => ReasonKind::InstanceLimit(UsageProto { used: instances, limit: max_instances }),
+            Reason::MemoryLimit { bytes, max_bytes } => ReasonKind::MemoryLimit(UsageProto { used: bytes, limit: max_bytes }),
+            Reason::StateLimit { state, max, group } => ReasonKind::StateLimit(StateLimitProto { state, max, group }),
+            Reason::UnknownEvent { event } => ReasonKind::UnknownEvent(event),
+            Reason::UnknownState { to } => ReasonKind::UnknownState(to),
+            Reason::NotHandled { state, event } => ReasonKind::NotHandled(NotHandledProto { state, event }),
+            Reason::NoPath { state, to } => ReasonKind::NoPath(NoPathProto { state, to }),
+            Reason::Final { state } => ReasonKind::Final(state),
+            Reason::Conflict { expected_state, expected_revision, state, revision } => ReasonKind::Conflict(ConflictProto { expected_state, expected_revision, state, revision }),
+            Reason::Malformed => ReasonKind::Malformed(()),
+            Reason::TooLarge => ReasonKind::TooLarge(()),
+            Reason::MissingRole { event, roles } => ReasonKind::MissingRole(MissingRoleProto { event, roles }),
+            Reason::GuardFalse { event, guard } => ReasonKind::GuardFalse(GuardFalseProto { event, guard }),
+            Reason::InvalidCondition { condition } => ReasonKind::InvalidCondition(condition),
+            Reason::NotFinal { state } => ReasonKind::NotFinal(state),
+            Reason::InUse { instances } => ReasonKind::InUse(instances),
+            Reason::OverBudget => ReasonKind::OverBudget(()),
+            Reason::Signature(error) => ReasonKind::Signature(error as u32),
+            Reason::InvalidField { source, error } => ReasonKind::InvalidField(InvalidFieldProto::new(source, error)),
+            Reason::Expression { text, error } => {
+                ReasonKind::Expression(ExpressionProto { text, at: error.at as u64, kind: error.kind as u32 })
+            }
+        };
+        ReasonProto { kind: Some(kind) }
+    }
+}
+
+impl TryFrom<ReasonProto> for Reason {
+    type Error = DecodeError;
+
+    fn try_from(reason: ReasonProto) -> Result<Reason, DecodeError> {
+        Ok(match required(reason.kind, "rejection reason")? {
+            ReasonKind::MachineNotFound(machine) => Reason::MachineNotFound { machine },
+            ReasonKind::InstanceNotFound(InstanceNameProto { machine, id }) => Reason::InstanceNotFound { machine, id },
+            ReasonKind::AlreadyExists(id) => Reason::AlreadyExists { id },
+            ReasonKind::InstanceLimit(UsageProto { used: instances, limit: max_instances }) => Reason::InstanceLimit { instances, max_instances },
+            ReasonKind::MemoryLimit(UsageProto { used: bytes, limit: max_bytes }) => Reason::MemoryLimit { bytes, max_bytes },
+            ReasonKind::StateLimit(StateLimitProto { state, max, group }) => Reason::StateLimit { state, max, group },
+            ReasonKind::UnknownEvent(event) => Reason::UnknownEvent { event },
+            ReasonKind::UnknownState(to) => Reason::UnknownState { to },
+            ReasonKind::NotHandled(NotHandledProto { state, event }) => Reason::NotHandled { state, event },
+            ReasonKind::NoPath(NoPathProto { state, to }) => Reason::NoPath { state, to },
+            ReasonKind::Final(state) => Reason::Final { state },
+            ReasonKind::Conflict(ConflictProto { expected_state, expected_revision, state, revision }) => Reason::Conflict { expected_state, expected_revision, state, revision },
+            ReasonKind::Malformed(()) => Reason::Malformed,
+            ReasonKind::TooLarge(()) => Reason::TooLarge,
+            ReasonKind::MissingRole(MissingRoleProto { event, roles }) => Reason::MissingRole { event, roles },
+            ReasonKind::GuardFalse(GuardFalseProto { event, guard }) => Reason::GuardFalse { event, guard },
+            ReasonKind::InvalidCondition(condition) => Reason::InvalidCondition { condition },
+            ReasonKind::NotFinal(state) => Reason::NotFinal { state },
+            ReasonKind::InUse(instances) => Reason::InUse { instances },
+            ReasonKind::OverBudget(()) => Reason::OverBudget,
+            ReasonKind::Signature(number) => Reason::Signature(variant(&SIGNATURE_ERRORS, number, "signature error")?),
+            ReasonKind::InvalidField(invalid) => invalid.into_reason()?,
+            ReasonKind::Expression(ExpressionProto { text, at, kind }) => {
+                let at = required(Some(size(at)?).filter(|at| *at <= text.len()), "position in expression")?;
+                Reason::Expression { text, error: EvalError { at, kind: variant(&EVAL_ERRORS, kind, "evaluation error")? } }
+            }
+        })
+    }
+}
+
+impl InvalidFieldProto {
+    fn new(source: FieldSource, error: FieldError) -> InvalidFieldProto {
+        let source = match source {
+            FieldSource::Context => SourceKind::Context(()),
+            FieldSource::Assignment => SourceKind::Assignment(()),
+            FieldSource::Migration => SourceKind::Migration(()),
+            FieldSource::Payload { event } => SourceKind::Payload(event),
+        };
+        let constraint = match error.kind {
+            FieldErrorKind::Missing(kind) => ConstraintKind::Missing(kind as u32),
+            FieldErrorKind::WrongType(kind) => ConstraintKind::WrongType(kind as u32),
+            FieldErrorKind::Unknown => ConstraintKind::Unknown(()),
+            FieldErrorKind::ContextTooLarge => ConstraintKind::ContextTooLarge(()),
+            FieldErrorKind::TooSmall(limit) => ConstraintKind::TooSmall(limit),
+            FieldErrorKind::TooLarge(limit) => ConstraintKind::TooLarge(limit),
+            FieldErrorKind::TooLong(limit) => ConstraintKind::TooLong(limit),
+            FieldErrorKind::TooManyItems(limit) => ConstraintKind::TooManyItems(limit),
+        };
+        InvalidFieldProto { field: error.field, source: Some(source), constraint: Some(constraint) }
+    }
+
+    fn into_reason(self) -> Result<Reason, DecodeError> {
+        let source = match required(self.source, "field source")? {
+            SourceKind::Context(()) => FieldSource::Context,
+            SourceKind::Assignment(()) => FieldSource::Assignment,
+            SourceKind::Migration(()) => FieldSource::Migration,
+            SourceKind::Payload(event) => FieldSource::Payload { event },
+        };
+        let kind = match required(self.constraint, "field constraint")? {
+            ConstraintKind::Missing(kind) => FieldErrorKind::Missing(variant(&TYPES, kind, "type")?),
+            ConstraintKind::WrongType(kind) => FieldErrorKind::WrongType(variant(&TYPES, kind, "type")?),
+            ConstraintKind::Unknown(()) => FieldErrorKind::Unknown,
+            ConstraintKind::ContextTooLarge(()) => FieldErrorKind::ContextTooLarge,
+            ConstraintKind::TooSmall(limit) => FieldErrorKind::TooSmall(limit),
+            ConstraintKind::TooLarge(limit) => FieldErrorKind::TooLarge(limit),
+            ConstraintKind::TooLong(limit) => FieldErrorKind::TooLong(limit),
+            ConstraintKind::TooManyItems(limit) => FieldErrorKind::TooManyItems(limit),
+        };
+        Ok(Reason::InvalidField { source, error: FieldError { field: self.field, kind } })
+    }
+}

@@ -1,0 +1,6 @@
+//! Random and recorded inputs, checked against invariants or an independent implementation.
+
+mod fuzz;
+mod incidents;
+mod properties;
+mod xstate;

@@ -172,7 +172,10 @@ mod tests {
             (r#"[0, -9223372036854775809]"#, "[1]: the number"),
             ("123456789012345678901234567890", "the document: the number"),
             (r#"{"n":1e300,"m":0.1,"k":123456789012345678901234567890.5,"s":"99999999999999999999"}"#, ""),
-            (r#"{"a":{"\u0024serde_json::private::RawValue":"5"}}"#, "a.$serde_json::private::RawValue: this key is reserved"),
+            (
+                r#"{"a":{"\u0024serde_json::private::RawValue":"5"}}"#,
+                "a.$serde_json::private::RawValue: this key is reserved",
+            ),
             ("no JSON {\"", ""),
         ];
         for (text, words) in table {

@@ -2,19 +2,19 @@
 //!
 //! States and events are identified by their index in name order. A version never changes, so the indexes are the same on every node.
 
-use std::collections::{BTreeMap};
-use std::sync::{Arc};
+use std::collections::BTreeMap;
+use std::sync::Arc;
 
+use crate::check::document;
 use crate::check::draft::{Draft, DraftHandler, DraftState, DraftTransition, Handlers, Limit};
-use crate::check::{document};
-use crate::diagnostic::{Report};
-use crate::expr::data::{Data};
-use crate::expr::eval::{Expression};
-use crate::field::{Field};
-use crate::hash::{Hash};
-use crate::syntax::canonical::{canonical};
-use crate::syntax::format::{Format};
-use crate::syntax::{json};
+use crate::diagnostic::Report;
+use crate::expr::data::Data;
+use crate::expr::eval::Expression;
+use crate::field::Field;
+use crate::hash::Hash;
+use crate::syntax::canonical::canonical;
+use crate::syntax::format::Format;
+use crate::syntax::json;
 
 /// The name of the built-in machine.
 pub const BUILT_IN: &str = "lifecycle";

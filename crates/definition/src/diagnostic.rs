@@ -1,10 +1,10 @@
 //! Errors and warnings about a definition, with their positions in the source.
 
 use annotate_snippets::{AnnotationKind, Level, Renderer, Snippet};
-use quorate_api::definition::{DefinitionError};
+use quorate_api::definition::DefinitionError;
 
-use crate::suggest::{did_you_mean};
-use crate::syntax::format::{Format};
+use crate::suggest::did_you_mean;
+use crate::syntax::format::Format;
 
 /// A byte range in the source.
 #[derive(Copy, Clone, PartialEq, Eq, PartialOrd, Ord, Debug, Default)]
@@ -137,7 +137,12 @@ const MAX_DIAGNOSTICS: usize = 100;
 
 impl Report {
     pub(crate) fn new(format: Format) -> Report {
-        Report { format, suggests: true, errors: DiagnosticList::default(), warnings: DiagnosticList::default() }
+        Report {
+            format,
+            suggests: true,
+            errors: DiagnosticList::default(),
+            warnings: DiagnosticList::default(),
+        }
     }
 
     pub(crate) fn error(&mut self, span: Span, path: &str, message: impl Into<String>, hint: Option<String>) {

@@ -1,6 +1,6 @@
 //! Draws a machine: as text for a terminal, as SVG, and as a Mermaid diagram. A drawing can also show the number of instances in each state.
 
-use std::collections::{BTreeMap};
+use std::collections::BTreeMap;
 use std::fmt::Write as _;
 
 use crate::definition::{Definition, Handler, StateId, TimeoutDuration, Transition};

@@ -2,13 +2,13 @@
 //!
 //! Fields are sorted by name. A context is a slice of [`Data`] in the same order.
 
-use serde_json::{Map};
+use serde_json::Map;
 
-use crate::check::wording::{quoted};
+use crate::check::wording::quoted;
 use crate::expr::data::{Data, Type};
 use crate::meter::{FIELD_COST, Meter};
-use crate::names::{MAX_NAME_BYTES};
-use crate::object::{Object};
+use crate::names::MAX_NAME_BYTES;
+use crate::object::Object;
 
 /// The maximum number of fields in a context or a payload.
 pub const MAX_FIELDS: usize = 64;
@@ -87,7 +87,9 @@ impl Field {
         let exceeds = |length: usize| length as i64 > max_length;
         match value {
             Data::Null if self.default == Some(Data::Null) => Ok(()),
-            _ if self.kind.unify(value.kind()) != Some(self.kind) => Err(FieldErrorKind::WrongType(self.kind)),
+            _ if self.kind.unify(value.kind()) != Some(self.kind) => {
+                Err(FieldErrorKind::WrongType(self.kind))
+            }
             Data::Int(number) if *number < min => Err(FieldErrorKind::TooSmall(min)),
             Data::Int(number) if *number > max => Err(FieldErrorKind::TooLarge(max)),
             Data::String(text) if exceeds(text.len()) && exceeds(text.chars().count()) => {

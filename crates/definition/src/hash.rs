@@ -1,6 +1,6 @@
 //! SHA-256 hashes of definitions and tokens.
 
-use std::{fmt};
+use std::fmt;
 
 use ring::digest::{Context, SHA256};
 
@@ -21,7 +21,6 @@ impl Hash {
         const { assert!(N <= 32, "a SHA-256 has 32 bytes") };
         std::array::from_fn(|index| self.0[index])
     }
-
 }
 
 impl fmt::Display for Hash {

@@ -4,7 +4,7 @@
 //! definition or the state charges a [`Meter`] and stops when its budget is spent. Work is counted, never timed, so that all nodes stop at the same
 //! point. One unit is roughly one operation of an expression. The costs decide outcomes: changing one changes the meaning of the log.
 
-use std::cell::{Cell};
+use std::cell::Cell;
 
 /// The budget of one log entry.
 const ENTRY_BUDGET: usize = 100_000;

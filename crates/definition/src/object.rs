@@ -5,13 +5,13 @@
 //!
 //! Whatever is accepted here can be read back by serde_json with any of these features.
 
-use std::collections::{BTreeMap};
+use std::collections::BTreeMap;
 
-use quorate_api::strict::{RESERVED_KEY_PREFIX};
+use quorate_api::strict::RESERVED_KEY_PREFIX;
 
-use crate::check::wording::{quoted};
-use crate::diagnostic::{Span};
-use crate::expr::data::{Data};
+use crate::check::wording::quoted;
+use crate::diagnostic::Span;
+use crate::expr::data::Data;
 use crate::meter::{JSON_BYTES_PER_UNIT, Meter};
 use crate::syntax::scanner::{Scanner, SyntaxError};
 

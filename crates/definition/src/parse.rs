@@ -1,12 +1,12 @@
 //! Parses and checks a definition in TOML or JSON. It reports all errors and warnings, not only the first one.
 
-use std::sync::{Arc};
+use std::sync::Arc;
 
-use crate::check::lint::{lint};
-use crate::check::{document};
-use crate::definition::{Definition};
+use crate::check::document;
+use crate::check::lint::lint;
+use crate::definition::Definition;
 use crate::diagnostic::{Diagnostic, Report, Severity, Span};
-use crate::syntax::format::{Format};
+use crate::syntax::format::Format;
 use crate::syntax::{json, toml};
 
 /// The maximum size of the source of a definition, in bytes.

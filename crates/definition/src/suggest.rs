@@ -1,6 +1,5 @@
 //! "Did you mean" suggestions.
 
-
 /// Longer words get no suggestion, which bounds the quadratic cost of a comparison.
 const MAX_WORD_CHARS: usize = 64;
 const MAX_EDITS: usize = 3;

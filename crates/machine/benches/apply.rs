@@ -4,7 +4,9 @@
 
 use bytes::Bytes;
 use criterion::{Criterion, criterion_group, criterion_main};
-use quorate_machine::{Command, Expect, Format, ProposeCommand, Registry, Reply, TakeCommand, Trigger, parse};
+use quorate_machine::{
+    Command, Expect, Format, ProposeCommand, Registry, Reply, TakeCommand, Trigger, parse,
+};
 use quorate_raft::types::{EntryId, Index, Term};
 use quorate_replica::state_machine::{Codec, Context, StateMachine};
 
@@ -36,7 +38,11 @@ impl Bench {
         let canonical_json = definition.canonical_json().to_owned();
         bench.apply(&encode(&Command::Define { canonical_json, hash: definition.hash() }));
         for id in 0..INSTANCES {
-            bench.apply(&encode(&Command::Create { machine: "account".into(), id: id.to_string(), context: None }));
+            bench.apply(&encode(&Command::Create {
+                machine: "account".into(),
+                id: id.to_string(),
+                context: None,
+            }));
         }
         bench
     }
@@ -79,12 +85,18 @@ fn apply(criterion: &mut Criterion) {
         let mut bench = Bench::new();
         assert!(expected(&bench.apply(&commands[0])), "{name} measures the wrong path");
         let mut commands = commands.iter().cycle();
-        criterion.bench_function(name, |bencher| bencher.iter(|| commands.next().map(|command| bench.apply(command))));
+        criterion.bench_function(name, |bencher| {
+            bencher.iter(|| commands.next().map(|command| bench.apply(command)))
+        });
     };
     let committed = |reply: &Reply| matches!(reply, Reply::Committed(_));
     run("apply/transition", |id| propose(id, "touch", None), committed);
     run("apply/guard_and_assign", |id| propose(id, "deposit", Some(r#"{"amount":5}"#)), committed);
-    run("apply/rejection", |id| propose(id, "deposit", Some(r#"{"amount":5000}"#)), |reply| matches!(reply, Reply::Rejected(_)));
+    run(
+        "apply/rejection",
+        |id| propose(id, "deposit", Some(r#"{"amount":5000}"#)),
+        |reply| matches!(reply, Reply::Rejected(_)),
+    );
     run("apply/take", |_| take(), |reply| matches!(reply, Reply::Taken(_)));
 }
 

@@ -31,7 +31,8 @@ pub use command::reply::{
 pub use command::signed::{MAX_SIGNED_BYTES, SignatureError, SignedProposal, Statement, verify_signature};
 pub use command::table_outcome::TableOutcome;
 pub use command::{
-    Command, MAX_DATA_BYTES, MAX_DEFINITION_BYTES, MAX_TRANSACTION_STEPS, ProposeCommand, TakeCommand, Trigger,
+    Command, MAX_DATA_BYTES, MAX_DEFINITION_BYTES, MAX_TRANSACTION_STEPS, ProposeCommand, TakeCommand,
+    Trigger,
 };
 pub use limits::Limits;
 pub use quorate_api::feed::{EventFilter, Place};

@@ -1,21 +1,21 @@
 //! The registry, and its implementation of `StateMachine`.
 
-use std::collections::{BTreeMap};
-use std::sync::{Arc};
-use std::{io};
+use std::collections::BTreeMap;
+use std::io;
+use std::sync::Arc;
 
-use quorate_definition::{Definition};
+use quorate_definition::Definition;
 use quorate_replica::state_machine::{Context, Snapshot, StateMachine};
 
-use crate::command::reply::{Reply};
-use crate::command::{Command};
-use crate::limits::{Limits};
-use crate::store::feed::{Feed};
-use crate::store::indexes::{Indexes};
-use crate::store::machine::{Machine};
-use crate::store::principals::{Principals};
-use crate::store::webhooks::{Webhooks};
-use crate::wire::{snapshot};
+use crate::command::Command;
+use crate::command::reply::Reply;
+use crate::limits::Limits;
+use crate::store::feed::Feed;
+use crate::store::indexes::Indexes;
+use crate::store::machine::Machine;
+use crate::store::principals::Principals;
+use crate::store::webhooks::Webhooks;
+use crate::wire::snapshot;
 
 /// The highest feature level that this release of the registry supports.
 ///
@@ -127,7 +127,6 @@ impl Registry {
     pub fn webhooks(&self) -> Webhooks {
         self.webhooks.clone()
     }
-
 }
 
 impl StateMachine for Registry {

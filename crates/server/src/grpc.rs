@@ -837,8 +837,7 @@ mod tests {
 
     #[tokio::test]
     async fn a_reader_of_one_machine_gets_no_events_of_another_one() {
-        let guarded =
-            Guarded::start(&["reader:door", "operator"].map(|grant| grant.parse().unwrap())).await;
+        let guarded = Guarded::start(&["reader:door", "operator"].map(|grant| grant.parse().unwrap())).await;
         let mut events = watch_as_p0(&guarded).await;
         let operator = [("authorization", "Bearer p1")];
         let create = "/v1/machines/lifecycle/instances";

@@ -707,5 +707,4 @@ pub(crate) mod tests {
         feed.await.expect("the open feed ends").unwrap();
         guarded.server.shutdown_with_all().await;
     }
-
 }

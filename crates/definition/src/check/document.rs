@@ -3,15 +3,15 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use crate::check::draft::{Draft, DraftState, Handlers};
+use crate::check::fields;
 use crate::check::keys::{EVENT_KEYS, MACHINE_KEYS, STATE_KEYS, check_keys};
 use crate::check::members::{find, object, string, type_mismatch};
 use crate::check::wording::{assignment, join, quoted};
-use crate::check::{fields};
-use crate::definition::{Migration};
+use crate::definition::Migration;
 use crate::diagnostic::{Report, Span};
-use crate::field::{Field};
+use crate::field::Field;
 use crate::names::{MAX_NAME_BYTES, check_name};
-use crate::syntax::format::{Format};
+use crate::syntax::format::Format;
 use crate::syntax::tree::{Item, Member, Value, object_kind};
 
 /// The maximum number of states of a machine.
@@ -280,7 +280,8 @@ impl StateReader<'_, '_> {
             _ => {
                 let message = format!("unknown state type {}", quoted(kind));
                 let hint = self.report.suggestion(kind, ["final", "atomic"]);
-                let hint = hint.unwrap_or_else(|| "use \"final\" for a final state, or omit `type`".to_owned());
+                let hint =
+                    hint.unwrap_or_else(|| "use \"final\" for a final state, or omit `type`".to_owned());
                 self.report.error(found.item.span, &path, message, Some(hint));
             }
         }
@@ -293,7 +294,8 @@ pub(crate) fn description(members: &[Member], path: &str, report: &mut Report) -
     let path = join(path, "description");
     let text = string(&found.item, &path, report)?;
     if text.len() > MAX_DESCRIPTION_BYTES {
-        let message = format!("description is too long: {} bytes (limit {MAX_DESCRIPTION_BYTES})", text.len());
+        let message =
+            format!("description is too long: {} bytes (limit {MAX_DESCRIPTION_BYTES})", text.len());
         report.error(found.item.span, &path, message, None);
     }
     (!text.is_empty()).then(|| text.to_owned())

@@ -1,12 +1,12 @@
 //! A validated definition that still refers to states by name, and its conversion to canonical form.
 
-use std::collections::{BTreeMap};
-use std::sync::{Arc};
+use std::collections::BTreeMap;
+use std::sync::Arc;
 
-use crate::check::{fields};
+use crate::check::fields;
 use crate::definition::{Migration, TimeoutDuration};
-use crate::expr::eval::{Expression};
-use crate::field::{Field};
+use crate::expr::eval::Expression;
+use crate::field::Field;
 use crate::syntax::tree::{Item, Member, Value, member};
 
 /// The events that a state handles: pairs of an event name and its effect.

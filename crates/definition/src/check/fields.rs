@@ -3,14 +3,13 @@
 use crate::check::keys::{FIELD_KEYS, check_keys};
 use crate::check::members::{find, object, string, type_mismatch};
 use crate::check::wording::{join, quoted};
-use crate::diagnostic::{Report};
+use crate::diagnostic::Report;
 use crate::expr::data::{Data, Type};
 use crate::field::{Field, FieldErrorKind, MAX_FIELDS, MAX_LENGTH};
-use crate::names::{MAX_NAME_BYTES};
+use crate::names::MAX_NAME_BYTES;
 use crate::syntax::tree::{Member, Value, member};
 
 impl Field {
-
     /// The declaration of the field in normalized form.
     fn to_value(&self) -> Value {
         let keyword = |kind: Type| {

@@ -1,9 +1,8 @@
 //! The keys that each part of a definition accepts.
 
-
 use crate::check::wording::{join, quoted};
-use crate::diagnostic::{Report};
-use crate::syntax::tree::{Member};
+use crate::diagnostic::Report;
+use crate::syntax::tree::Member;
 
 /// The keys of one kind of table.
 pub(crate) struct Keys {

@@ -27,8 +27,7 @@ pub(crate) fn lint(draft: &Draft, root: &Item, report: &mut Report) {
             transition.guard.as_ref().is_some_and(|guard| guard.is_always_false())
         };
         for transition in transitions(&state.on).chain(&state.on_timeout).filter(never) {
-            let message =
-                format!("the guard of the transition to {:?} is never true", transition.target);
+            let message = format!("the guard of the transition to {:?} is never true", transition.target);
             report.warning(span, &path, message, None);
         }
     }

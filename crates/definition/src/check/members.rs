@@ -1,6 +1,6 @@
 //! Helpers to read keys and values from the parsed source of a definition. A value of the wrong type is reported as an error.
 
-use crate::diagnostic::{Report};
+use crate::diagnostic::Report;
 use crate::syntax::tree::{Item, Member, Value, object_kind};
 
 pub(crate) fn find<'a>(members: &'a [Member], key: &str) -> Option<&'a Member> {

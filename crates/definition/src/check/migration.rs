@@ -1,15 +1,15 @@
 //! Reads the `migrate` section.
 
-use std::collections::{BTreeMap};
+use std::collections::BTreeMap;
 
-use crate::check::document::{StateReader};
+use crate::check::document::StateReader;
+use crate::check::fields;
 use crate::check::keys::{MIGRATION_KEYS, check_keys};
 use crate::check::members::{find, object, string};
-use crate::check::wording::{join};
-use crate::check::{fields};
-use crate::definition::{Migration};
-use crate::expr::parser::{Declarations};
-use crate::field::{Field};
+use crate::check::wording::join;
+use crate::definition::Migration;
+use crate::expr::parser::Declarations;
+use crate::field::Field;
 use crate::syntax::tree::{Member, Value};
 
 impl StateReader<'_, '_> {
@@ -21,7 +21,12 @@ impl StateReader<'_, '_> {
             Some(Value::Int(from @ 1..)) => from.unsigned_abs(),
             _ => {
                 let hint = Some("set `from` to an older version, for example `from = 1`".to_owned());
-                self.report.error(found.key_span, "migrate", "`migrate` requires a `from` of at least 1", hint);
+                self.report.error(
+                    found.key_span,
+                    "migrate",
+                    "`migrate` requires a `from` of at least 1",
+                    hint,
+                );
                 return None;
             }
         };

@@ -14,4 +14,3 @@ pub(crate) mod members;
 pub(crate) mod migration;
 pub(crate) mod transitions;
 pub(crate) mod wording;
-

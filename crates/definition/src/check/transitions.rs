@@ -1,16 +1,16 @@
 //! Reads the transitions and the timeout of a state.
 
-use std::sync::{Arc};
+use std::sync::Arc;
 
 use crate::check::document::{StateReader, description, meta, named};
 use crate::check::draft::{DraftHandler, DraftState, DraftTransition, Handlers, Limit, Timeout};
 use crate::check::keys::{LIMIT_KEYS, TRANSITION_KEYS, check_keys};
 use crate::check::members::{find, object, string, type_mismatch};
 use crate::check::wording::{join, quoted};
-use crate::definition::{TimeoutDuration};
+use crate::definition::TimeoutDuration;
 use crate::diagnostic::{Report, Span};
-use crate::expr::data::{Type};
-use crate::expr::eval::{Expression};
+use crate::expr::data::Type;
+use crate::expr::eval::Expression;
 use crate::expr::parser::{CompileError, Declarations};
 use crate::syntax::tree::{Item, Member, Value};
 
@@ -71,7 +71,8 @@ impl StateReader<'_, '_> {
         for (index, item) in items.iter().enumerate() {
             let path = if items.len() > 1 { format!("{path}[{index}]") } else { path.to_owned() };
             if transitions.last().is_some_and(DraftTransition::is_unconditional) {
-                let hint = Some("the previous transition always matches; give it a `guard` or `roles`".to_owned());
+                let hint =
+                    Some("the previous transition always matches; give it a `guard` or `roles`".to_owned());
                 self.report.error(item.span, &path, "unreachable transition", hint);
                 break;
             }
@@ -93,12 +94,7 @@ impl StateReader<'_, '_> {
             }
             Value::Object(members) => members,
             Value::Null | Value::Bool(_) | Value::Int(_) | Value::Array(_) | Value::Invalid => {
-                type_mismatch(
-                    item,
-                    path,
-                    "a state name, \"ignore\" or a transition",
-                    self.report,
-                );
+                type_mismatch(item, path, "a state name, \"ignore\" or a transition", self.report);
                 return None;
             }
         };
@@ -144,7 +140,9 @@ impl StateReader<'_, '_> {
             let Some(role) = string(item, &path, self.report) else { continue };
             match role.parse::<quorate_api::access::Grant>() {
                 Ok(grant) if grant.machines.is_empty() => roles.push(role.to_owned()),
-                Ok(_) => self.report.error(item.span, &path, "a role cannot have a machine prefix here", None),
+                Ok(_) => {
+                    self.report.error(item.span, &path, "a role cannot have a machine prefix here", None)
+                }
                 Err(why) => self.report.error(item.span, &path, why, None),
             }
         }
@@ -244,7 +242,12 @@ impl StateReader<'_, '_> {
             }
             None => {
                 let hint = Some("for example, \"90d\"".to_owned());
-                self.report.error(found.item.span, &path, "`retain` must be a duration between 1 millisecond and 100 years", hint);
+                self.report.error(
+                    found.item.span,
+                    &path,
+                    "`retain` must be a duration between 1 millisecond and 100 years",
+                    hint,
+                );
             }
         }
     }
@@ -275,8 +278,15 @@ impl StateReader<'_, '_> {
         draft.on_timeout = self.transitions(then, &then_path, names);
         match draft.on_timeout.last() {
             Some(last) if last.guard.is_some() => {
-                let hint = Some("add a fallback without a guard; a timeout must always cause a transition".to_owned());
-                self.report.error(then.key_span, &then_path, "the last `onTimeout` transition cannot have a guard", hint);
+                let hint = Some(
+                    "add a fallback without a guard; a timeout must always cause a transition".to_owned(),
+                );
+                self.report.error(
+                    then.key_span,
+                    &then_path,
+                    "the last `onTimeout` transition cannot have a guard",
+                    hint,
+                );
             }
             _ => {}
         }
@@ -323,10 +333,7 @@ impl StateReader<'_, '_> {
             let hint = "to ignore the event, set it to \"ignore\" instead of a transition".to_owned();
             ("`ignore` is not a state".to_owned(), Some(hint))
         } else if target.starts_with(['#', '.']) {
-            let message = format!(
-                "unsupported target {}",
-                quoted(target)
-            );
+            let message = format!("unsupported target {}", quoted(target));
             (message, Some("relative and `#id` targets are not supported; use the state name".to_owned()))
         } else {
             (
@@ -348,7 +355,8 @@ fn report_compile_error(report: &mut Report, item: &Item, text: &str, path: &str
     } else {
         item.span
     };
-    let suggestion = report.suggestion(text.get(start..end).unwrap_or(""), error.candidates.iter().map(String::as_str));
+    let suggestion =
+        report.suggestion(text.get(start..end).unwrap_or(""), error.candidates.iter().map(String::as_str));
     report.error(span, path, error.what, suggestion.or(error.hint));
 }
 

@@ -1,8 +1,8 @@
 //! Formats keys and user input for error messages.
 
-use crate::diagnostic::{Report};
-use crate::names::{check_name};
-use crate::syntax::format::{Format};
+use crate::diagnostic::Report;
+use crate::names::check_name;
+use crate::syntax::format::Format;
 
 /// Formats a key and its value for a hint, in the syntax of the source (TOML or JSON).
 pub(crate) fn assignment(report: &Report, key: &str, value: &str) -> String {

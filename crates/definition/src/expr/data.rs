@@ -1,6 +1,6 @@
 //! The typed values of a context, of a payload and of expressions.
 
-use std::sync::{Arc};
+use std::sync::Arc;
 
 use crate::meter::{COPY_BYTES_PER_UNIT, ITEMS_PER_UNIT};
 
@@ -141,7 +141,6 @@ impl Data {
             Data::List(items) => items.iter().map(Data::to_json).collect(),
         }
     }
-
 }
 
 const NUMBER_BYTES: usize = 8;

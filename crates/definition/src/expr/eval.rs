@@ -1,11 +1,11 @@
 //! The syntax tree of an expression, and its evaluation.
 
-use std::sync::{Arc};
+use std::sync::Arc;
 
 use crate::expr::data::{Data, Type};
 use crate::expr::parser::{CompileError, Declarations};
-use crate::field::{Field};
-use crate::meter::{Meter};
+use crate::field::Field;
+use crate::meter::Meter;
 
 /// The maximum length of an expression and of each string that it computes, in bytes. Also the maximum number of items in a computed list.
 pub const MAX_EXPRESSION_BYTES: usize = 4 * 1024;

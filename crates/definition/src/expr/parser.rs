@@ -10,8 +10,8 @@
 
 use crate::expr::data::{Data, Type};
 use crate::expr::eval::{BinaryOp, MAX_EXPRESSION_BYTES, MAX_EXPRESSION_DEPTH, Node, Operation};
-use crate::field::{Field};
-use crate::suggest::{did_you_mean};
+use crate::field::Field;
+use crate::suggest::did_you_mean;
 
 /// The fields that an expression can refer to.
 #[derive(Copy, Clone, Debug)]
@@ -132,7 +132,11 @@ impl<'a> Parser<'a, '_> {
             None => {
                 return Err(self.error_at(
                     at,
-                    format!("the branches of `? :` have different types: {} and {}", yes.kind.name(), no.kind.name()),
+                    format!(
+                        "the branches of `? :` have different types: {} and {}",
+                        yes.kind.name(),
+                        no.kind.name()
+                    ),
                 ));
             }
         };
@@ -318,8 +322,10 @@ impl<'a> Parser<'a, '_> {
             let item = self.conditional()?;
             let fits = item.kind.list().and_then(|list| kind.unify(list));
             let Some(fits) = fits else {
-                let what =
-                    format!("list items must be all booleans, all integers or all strings, found {}", item.kind.name());
+                let what = format!(
+                    "list items must be all booleans, all integers or all strings, found {}",
+                    item.kind.name()
+                );
                 return Err(self.error_at(item.node.at, what));
             };
             (kind, depth) = (fits, depth.max(item.depth));
@@ -352,7 +358,10 @@ impl<'a> Parser<'a, '_> {
 
     fn operation(&self, at: usize, kind: Type, below: u32, what: Operation) -> Result<Typed, CompileError> {
         if below >= MAX_EXPRESSION_DEPTH {
-            return Err(self.error_at(at, format!("expression is nested too deeply (limit {MAX_EXPRESSION_DEPTH} levels)")));
+            return Err(self.error_at(
+                at,
+                format!("expression is nested too deeply (limit {MAX_EXPRESSION_DEPTH} levels)"),
+            ));
         }
         Ok(Typed { node: Node { at, what }, kind, depth: below + 1 })
     }
@@ -460,7 +469,10 @@ impl<'a> Parser<'a, '_> {
 
     fn unknown(at: usize, what: &str, name: &str, known: &[&str]) -> CompileError {
         CompileError {
-            hint: Some(format!("expected one of {}; to write a string, quote it: '{name}'", known.join(", "))),
+            hint: Some(format!(
+                "expected one of {}; to write a string, quote it: '{name}'",
+                known.join(", ")
+            )),
             candidates: known.iter().map(|name| (*name).to_owned()).collect(),
             ..CompileError::new(at..at + name.len(), format!("unknown {what} {name:?}"))
         }

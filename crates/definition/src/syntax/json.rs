@@ -1,8 +1,8 @@
 //! Parses a JSON definition into a tree with source spans.
 
-use std::collections::{BTreeSet};
+use std::collections::BTreeSet;
 
-use crate::check::wording::{quoted};
+use crate::check::wording::quoted;
 use crate::diagnostic::{Report, Span};
 use crate::syntax::scanner::{Scanner, SyntaxError};
 use crate::syntax::tree::{Item, KeyPath, MAX_DEPTH, Member, Value};

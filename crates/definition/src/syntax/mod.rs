@@ -9,4 +9,3 @@ pub(crate) mod json;
 pub(crate) mod scanner;
 pub(crate) mod toml;
 pub(crate) mod tree;
-

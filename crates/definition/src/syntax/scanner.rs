@@ -1,8 +1,8 @@
 //! The grammar of strict JSON (RFC 8259): no comments and no trailing commas. Callers build what they need from it, and limit the nesting depth.
 
-use std::borrow::{Cow};
+use std::borrow::Cow;
 
-use crate::diagnostic::{Span};
+use crate::diagnostic::Span;
 
 /// A JSON syntax error. Scanning cannot continue after it.
 pub(crate) struct SyntaxError {

@@ -1,7 +1,7 @@
 //! Parses TOML into a tree with source positions. The `toml` crate reports every syntax error and every duplicate key.
 
+use toml::Spanned;
 use toml::de::{DeTable, DeValue};
-use toml::{Spanned};
 
 use crate::diagnostic::{Report, Span};
 use crate::syntax::tree::{Item, KeyPath, MAX_DEPTH, Member, Value};
@@ -66,7 +66,12 @@ impl Reader<'_> {
             },
             DeValue::Float(_) => self.no_integer(span),
             DeValue::Datetime(_) => {
-                self.report.error(span, "", "dates and times are not supported", Some("use a string instead".to_owned()));
+                self.report.error(
+                    span,
+                    "",
+                    "dates and times are not supported",
+                    Some("use a string instead".to_owned()),
+                );
                 Value::Invalid
             }
             DeValue::Array(items) if depth > MAX_DEPTH => {

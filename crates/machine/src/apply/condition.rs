@@ -1,14 +1,14 @@
 //! The `where` expression that filters instances in a list query or a `Take` command. It is parsed once for each version of the machine.
 
-use std::collections::{BTreeMap};
+use std::collections::BTreeMap;
 
+use quorate_definition::Definition;
 use quorate_definition::expr::{CompileError, Data, Expression, Scope};
 use quorate_definition::meter::{FIELD_COST, ITEMS_PER_UNIT, Meter};
-use quorate_definition::{Definition};
 
-use crate::apply::cost::{LOOKUP_COST};
-use crate::store::instance::{Instance};
-use crate::store::machine::{Machine};
+use crate::apply::cost::LOOKUP_COST;
+use crate::store::instance::Instance;
+use crate::store::machine::Machine;
 
 /// A filter expression for instances: its text, and a cache of its parsed form for each version of the machine.
 pub(crate) struct Condition<'a> {

@@ -1,14 +1,14 @@
 //! `Define`: adds a version of a machine.
 
-use std::sync::{Arc};
+use std::sync::Arc;
 
 use quorate_definition::{Definition, Hash};
-use quorate_replica::state_machine::{Context};
+use quorate_replica::state_machine::Context;
 
 use crate::command::reply::{DefineOutcome, Defined, Reply};
-use crate::registry::{Registry};
-use crate::store::feed::{EventKind};
-use crate::store::instance::{RecordMeta};
+use crate::registry::Registry;
+use crate::store::feed::EventKind;
+use crate::store::instance::RecordMeta;
 
 impl Registry {
     pub(crate) fn define(&mut self, context: &Context, canonical_json: &str, hash: Hash) -> Reply {

@@ -1,17 +1,17 @@
 //! `Delete` and `Drop`: delete an instance or a machine.
 
-use std::sync::{Arc};
+use std::sync::Arc;
 
-use quorate_api::take::{Deleted};
-use quorate_definition::meter::{Meter};
-use quorate_replica::state_machine::{Context};
+use quorate_api::take::Deleted;
+use quorate_definition::meter::Meter;
+use quorate_replica::state_machine::Context;
 
 use crate::apply::{instance_not_found, machine_not_found, reject, state_of};
-use crate::command::reason::{Reason};
-use crate::command::reply::{Reply};
-use crate::registry::{Registry};
-use crate::store::feed::{EventKind};
-use crate::store::instance::{RecordMeta};
+use crate::command::reason::Reason;
+use crate::command::reply::Reply;
+use crate::registry::Registry;
+use crate::store::feed::EventKind;
+use crate::store::instance::RecordMeta;
 
 impl Registry {
     /// Deletes an instance in a final state, or with `force` in any state.
@@ -33,7 +33,12 @@ impl Registry {
         let definition = Arc::clone(found.definition_of(instance));
         let (state, revision) = (definition.state_name(instance.state).to_owned(), instance.revision);
         if !definition.is_final(instance.state) && !force {
-            return reject(context, &machine, Reason::NotFinal { state }, Some(state_of(&definition, instance)));
+            return reject(
+                context,
+                &machine,
+                Reason::NotFinal { state },
+                Some(state_of(&definition, instance)),
+            );
         }
         self.delete_with_event(&definition.shared_name(), &id, RecordMeta::new(context, None), meter);
         let (index, term) = (context.entry.index.0, context.entry.term.0);
@@ -55,4 +60,3 @@ impl Registry {
         Reply::Dropped { index: context.entry.index.0, term: context.entry.term.0 }
     }
 }
-

@@ -1,20 +1,20 @@
 //! Decides what a proposal or a timeout does to one instance, without changing anything.
 
-use quorate_api::outcome::{RejectionCode};
-use quorate_api::proposal::{Expect};
+use quorate_api::outcome::RejectionCode;
+use quorate_api::proposal::Expect;
 use quorate_definition::expr::{Data, Scope};
-use quorate_definition::field::{check_size};
+use quorate_definition::field::check_size;
 use quorate_definition::meter::{COPY_BYTES_PER_UNIT, ITEMS_PER_UNIT, JSON_BYTES_PER_UNIT, Meter};
 use quorate_definition::{Definition, Handler, MAX_TIMEOUT_MS, StateId, TimeoutDuration, Transition, field};
-use quorate_replica::state_machine::{Context};
+use quorate_replica::state_machine::Context;
 
 use crate::apply::cost::{LOOKUP_COST, TRANSITION_COST};
-use crate::apply::payload::{Payload};
+use crate::apply::payload::Payload;
+use crate::command::Trigger;
 use crate::command::reason::{FieldSource, Reason};
-use crate::command::{Trigger};
-use crate::store::indexes::{Indexes};
+use crate::store::indexes::Indexes;
 use crate::store::instance::{Deadline, Instance, StateChange};
-use crate::store::machine::{Machine};
+use crate::store::machine::Machine;
 
 /// The inputs for deciding a proposal: the instance, the caller and the time.
 #[derive(Copy, Clone, Debug)]
@@ -393,4 +393,3 @@ pub(crate) fn time_out(definition: &Definition, eval: &EvalContext<'_>) -> Optio
     }
     unreachable!("the last transition has neither a guard nor a target with a limit")
 }
-

@@ -1,25 +1,25 @@
 //! Migrations move instances from older versions of a machine to the newest version. An instance may pass through several versions, following the
 //! `migrate` rules of each, but its history records a single migration.
 
-use std::collections::{BTreeMap};
-use std::sync::{Arc};
+use std::collections::BTreeMap;
+use std::sync::Arc;
 
 use quorate_api::migration::{MigrationPlan, MigrationRow};
 use quorate_definition::expr::{Data, Scope};
 use quorate_definition::field::{Field, FieldErrorKind, check_size};
 use quorate_definition::meter::{FIELD_COST, ITEMS_PER_UNIT, Meter};
 use quorate_definition::{Definition, Migration, StateId, TimeoutDuration, field};
-use quorate_replica::state_machine::{Context};
+use quorate_replica::state_machine::Context;
 
 use crate::apply::cost::{LOOKUP_COST, VERSION_COST};
 use crate::apply::fire::{EvalContext, deadline, deadline_or_now};
-use crate::apply::{state_of, machine_not_found};
+use crate::apply::{machine_not_found, state_of};
 use crate::command::reason::{FieldSource, Reason};
 use crate::command::reply::{InstanceState, Migrated, Rejected, Reply};
-use crate::registry::{Registry};
-use crate::store::indexes::{AgeKey};
+use crate::registry::Registry;
+use crate::store::indexes::AgeKey;
 use crate::store::instance::{Instance, MigratingInstance, RecordMeta, RequestDetails};
-use crate::store::machine::{Machine};
+use crate::store::machine::Machine;
 use crate::store::query::{QueryError, format_age_cursor, parse_age_cursor};
 
 /// The maximum number of instances that one command migrates. It bounds the time that other commands wait.
@@ -183,7 +183,10 @@ impl Registry {
                 reply.failed += 1;
                 reply.failure.get_or_insert_with(|| {
                     // The instance did not reject an event, so its allowed events are of no help.
-                    let at = InstanceState { allowed: None, ..state_of(machine.definition_of(instance), instance) };
+                    let at = InstanceState {
+                        allowed: None,
+                        ..state_of(machine.definition_of(instance), instance)
+                    };
                     let (machine, index, term) = (name.to_string(), reply.index, reply.term);
                     (id.to_owned(), Rejected { machine, reason, instance: Some(at), index, term })
                 });
@@ -254,12 +257,17 @@ fn blocker(old: &Definition, new: &Definition, state: &str) -> Option<String> {
         field.default.is_none() && !has_value && !assigned(*index)
     };
     let (_, field) = new.context().iter().enumerate().find(is_missing)?;
-    Some(format!("version {} adds the field {:?} without a default or an assignment", new.version(), field.name))
+    Some(format!(
+        "version {} adds the field {:?} without a default or an assignment",
+        new.version(),
+        field.name
+    ))
 }
 
 /// Migrates the state, context and deadline of an instance from `old` to `new`.
 fn migrate_one_version(
-    old: &Definition, new: &Definition,
+    old: &Definition,
+    new: &Definition,
     migrating: MigratingInstance,
     id: &str,
     now_ms: u64,
@@ -269,8 +277,7 @@ fn migrate_one_version(
     meter.charge(LOOKUP_COST);
     let name = old.state_name(state);
     let target = renamed_state(old, new, name);
-    let to =
-        new.state(target).ok_or_else(|| Reason::UnknownState { to: target.to_owned() })?;
+    let to = new.state(target).ok_or_else(|| Reason::UnknownState { to: target.to_owned() })?;
     let value_of = |field: &Field| {
         let index = field::position(old.context(), &field.name);
         meter.charge(FIELD_COST + index.map_or(0, |index| values[index].check_cost()));
@@ -279,8 +286,7 @@ fn migrate_one_version(
     };
     let (readable, assign) = migration_of(old, new)
         .map_or((&[][..], &[][..]), |migration| (&migration.readable, &migration.assign));
-    let readable: Vec<Data> =
-        readable.iter().map(|field| value_of(field).unwrap_or(Data::Null)).collect();
+    let readable: Vec<Data> = readable.iter().map(|field| value_of(field).unwrap_or(Data::Null)).collect();
     let scope = Scope { context: &readable, event: &[], state: name, id, actor: None, now_ms, meter };
     let invalid = |error| Reason::InvalidField { source: FieldSource::Migration, error };
     let value = |(index, field): (usize, &Field)| {
@@ -300,8 +306,7 @@ fn migrate_one_version(
         field.check(&value).map_err(invalid_field)?;
         Ok(value)
     };
-    let context =
-        new.context().iter().enumerate().map(value).collect::<Result<Box<[Data]>, Reason>>()?;
+    let context = new.context().iter().enumerate().map(value).collect::<Result<Box<[Data]>, Reason>>()?;
     meter.charge(field::size_cost(&context));
     check_size(new.context(), &context).map_err(invalid)?;
     // A migration does not restart a running timer, but the new version decides how long it lasts.

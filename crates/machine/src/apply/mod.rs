@@ -18,18 +18,18 @@ pub(crate) mod take;
 pub(crate) mod timeout;
 pub(crate) mod transaction;
 
-use quorate_definition::meter::{Meter};
-use quorate_definition::{Definition};
-use quorate_replica::state_machine::{Context};
+use quorate_definition::Definition;
+use quorate_definition::meter::Meter;
+use quorate_replica::state_machine::Context;
 
-use crate::command::error::{CheckError};
-use crate::command::reason::{Reason};
+use crate::command::Command;
+use crate::command::error::CheckError;
+use crate::command::reason::Reason;
 use crate::command::reply::{DefineOutcome, Defined, InstanceState, Rejected, Reply, TableChanged};
-use crate::command::table_outcome::{TableOutcome};
-use crate::command::{Command};
-use crate::registry::{Registry};
+use crate::command::table_outcome::TableOutcome;
+use crate::registry::Registry;
 use crate::store::instance::{Instance, RecordMeta};
-use crate::store::principals::{AccessChange};
+use crate::store::principals::AccessChange;
 
 /// The most bytes of event names in a rejection. Replies are cached for retries, and large ones would evict those of other clients.
 const MAX_ALLOWED_BYTES: usize = 4 << 10;
@@ -108,7 +108,12 @@ fn table_reply(context: &Context, outcome: TableOutcome) -> Reply {
     Reply::Table(TableChanged { outcome, index: context.entry.index.0, term: context.entry.term.0 })
 }
 
-pub(crate) fn reject(context: &Context, machine: &str, reason: Reason, instance: Option<InstanceState>) -> Reply {
+pub(crate) fn reject(
+    context: &Context,
+    machine: &str,
+    reason: Reason,
+    instance: Option<InstanceState>,
+) -> Reply {
     let (index, term) = (context.entry.index.0, context.entry.term.0);
     Reply::Rejected(Rejected { machine: machine.to_owned(), reason, instance, index, term })
 }

@@ -1,14 +1,14 @@
 //! The data of a proposal, parsed at most once however many events and instances are tried.
 
 use std::cell::{OnceCell, RefCell};
-use std::collections::{BTreeMap};
-use std::rc::{Rc};
+use std::collections::BTreeMap;
+use std::rc::Rc;
 
-use quorate_definition::expr::{Data};
-use quorate_definition::field::{read_values};
-use quorate_definition::meter::{Meter};
+use quorate_definition::Definition;
+use quorate_definition::expr::Data;
+use quorate_definition::field::read_values;
+use quorate_definition::meter::Meter;
 use quorate_definition::object::{Object, parse_object};
-use quorate_definition::{Definition};
 
 use crate::command::reason::{FieldSource, Reason};
 

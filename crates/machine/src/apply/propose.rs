@@ -1,23 +1,23 @@
 //! `Create` and `Propose`: create an instance, and move it through a transition.
 
-use std::sync::{Arc};
+use std::sync::Arc;
 
 use quorate_api::outcome::{Committed, Created, Ignored};
-use quorate_definition::expr::{Data};
-use quorate_definition::field::{read_values};
-use quorate_definition::meter::{Meter};
-use quorate_definition::{Definition};
-use quorate_replica::state_machine::{Context};
+use quorate_definition::Definition;
+use quorate_definition::expr::Data;
+use quorate_definition::field::read_values;
+use quorate_definition::meter::Meter;
+use quorate_replica::state_machine::Context;
 
 use crate::apply::fire::{Decision, EvalContext, Occupancy, admit, deadline, fire};
 use crate::apply::payload::{Payload, read_object};
 use crate::apply::{instance_not_found, machine_not_found, reject, state_of};
+use crate::command::ProposeCommand;
 use crate::command::reason::{FieldSource, Reason};
-use crate::command::reply::{Reply};
-use crate::command::{ProposeCommand};
-use crate::registry::{Registry};
+use crate::command::reply::Reply;
+use crate::registry::Registry;
 use crate::store::instance::{Cause, Instance, RecordMeta, StateChange};
-use crate::store::{write_cost};
+use crate::store::write_cost;
 
 /// The event name that is reported for a forced transition. No declared event can have this name.
 const FORCED: &str = "(force)";

@@ -1,14 +1,14 @@
 //! `Signed`: verifies a signed proposal, rejects replayed and expired ones, and applies the rest.
 
-use quorate_definition::meter::{Meter};
-use quorate_replica::state_machine::{Context};
+use quorate_definition::meter::Meter;
+use quorate_replica::state_machine::Context;
 
-use crate::apply::{reject};
-use crate::command::reason::{Reason};
-use crate::command::reply::{Reply};
+use crate::apply::reject;
+use crate::command::ProposeCommand;
+use crate::command::reason::Reason;
+use crate::command::reply::Reply;
 use crate::command::signed::{SignatureError, SignedProposal, SignedRecord, Statement};
-use crate::command::{ProposeCommand};
-use crate::registry::{Registry};
+use crate::registry::Registry;
 use crate::store::instance::{RecordMeta, RequestDetails};
 
 impl Registry {
@@ -25,7 +25,9 @@ impl Registry {
         };
         let public_key = match self.authenticate(context, &signed, &statement) {
             Ok(public_key) => public_key,
-            Err(error) => return reject(context, &statement.proposal.machine, Reason::Signature(error), None),
+            Err(error) => {
+                return reject(context, &statement.proposal.machine, Reason::Signature(error), None);
+            }
         };
         let signed = Some(SignedRecord { proposal: signed, public_key });
         let Statement { by, mut proposal, .. } = statement;

@@ -1,23 +1,23 @@
 //! `Take`: proposes an event to the instance that has been in a state the longest.
 
-use std::sync::{Arc};
+use std::sync::Arc;
 
-use quorate_api::proposal::{Expect};
-use quorate_definition::meter::{Meter};
+use quorate_api::proposal::Expect;
+use quorate_definition::meter::Meter;
 use quorate_definition::{Handler, field};
-use quorate_replica::state_machine::{Context};
+use quorate_replica::state_machine::Context;
 
-use crate::apply::condition::{Condition};
+use crate::apply::condition::Condition;
 use crate::apply::cost::{LOOKUP_COST, VERSION_COST};
 use crate::apply::fire::{Decision, EvalContext, Occupancy, check_static, fire};
-use crate::apply::payload::{Payload};
+use crate::apply::payload::Payload;
 use crate::apply::{machine_not_found, reject};
-use crate::command::reason::{Reason};
+use crate::command::reason::Reason;
 use crate::command::reply::{Reply, TakenReply};
 use crate::command::{TakeCommand, Trigger};
-use crate::registry::{Registry};
+use crate::registry::Registry;
 use crate::store::instance::{RecordMeta, StateChange};
-use crate::store::machine::{Machine};
+use crate::store::machine::Machine;
 
 /// The maximum number of instances that one `Take` command examines. It bounds the time that other commands wait.
 const MAX_TAKE_SCAN: usize = 1_000;
@@ -124,7 +124,6 @@ impl Registry {
         }
         Ok(None)
     }
-
 }
 
 impl<'a> Search<'a> {
@@ -136,8 +135,9 @@ impl<'a> Search<'a> {
         meter: &Meter,
     ) -> Result<Search<'a>, Reason> {
         meter.charge(VERSION_COST * machine.versions.len());
-        let condition = Condition::new(take.condition.as_deref(), machine, now_ms, meter)
-            .map_err(|_| Reason::InvalidCondition { condition: take.condition.clone().unwrap_or_default() })?;
+        let condition = Condition::new(take.condition.as_deref(), machine, now_ms, meter).map_err(|_| {
+            Reason::InvalidCondition { condition: take.condition.clone().unwrap_or_default() }
+        })?;
         let payload = Payload::new(take.data.as_deref());
         check_take(machine, take, &payload, meter).map_or(Ok(Search { take, condition, payload }), Err)
     }
@@ -166,4 +166,3 @@ fn check_take(machine: &Machine, take: &TakeCommand, payload: &Payload<'_>, mete
         }
     }
 }
-

@@ -1,10 +1,10 @@
 //! Fires the timeouts of states, and deletes instances whose retention has ended.
 
-use quorate_definition::meter::{Meter};
-use quorate_replica::state_machine::{Context};
+use quorate_definition::meter::Meter;
+use quorate_replica::state_machine::Context;
 
 use crate::apply::fire::{EvalContext, Occupancy, time_out};
-use crate::registry::{Registry};
+use crate::registry::Registry;
 use crate::store::instance::{Cause, RecordMeta, RequestDetails};
 
 /// The maximum number of expired instance timeouts that are handled when one log entry is applied. The limit keeps later proposals from waiting too long.
@@ -53,4 +53,3 @@ impl Registry {
         }
     }
 }
-

@@ -1,16 +1,16 @@
 //! Transactions: several creations and proposals in one entry of the log, all or none.
 
-use std::sync::{Arc};
+use std::sync::Arc;
 
-use quorate_definition::meter::{Meter};
-use quorate_replica::state_machine::{Context};
+use quorate_definition::meter::Meter;
+use quorate_replica::state_machine::Context;
 
-use crate::apply::cost::{RECORDS_PER_UNIT};
-use crate::apply::{reject};
-use crate::command::reason::{Reason};
+use crate::apply::cost::RECORDS_PER_UNIT;
+use crate::apply::reject;
+use crate::command::reason::Reason;
 use crate::command::reply::{Reply, Transacted};
 use crate::command::{Command, ProposeCommand};
-use crate::registry::{Registry};
+use crate::registry::Registry;
 use crate::store::instance::{Instance, RecordMeta};
 
 impl Registry {

@@ -10,15 +10,15 @@ pub(crate) mod signed;
 pub(crate) mod table_outcome;
 
 use quorate_api::proposal::{Expect, Propose};
-use quorate_definition::expr::{MAX_EXPRESSION_BYTES};
-use quorate_definition::object::{check_object};
+use quorate_definition::expr::MAX_EXPRESSION_BYTES;
+use quorate_definition::object::check_object;
 use quorate_definition::{BUILT_IN, Hash, MAX_ID_BYTES, check_id, check_name};
-use quorate_replica::state_machine::{Codec};
+use quorate_replica::state_machine::Codec;
 
 use crate::command::error::{CheckError, at_most, malformed};
-use crate::command::signed::{SignedProposal};
+use crate::command::signed::SignedProposal;
 use crate::store::principals::{AccessChange, Requester};
-use crate::store::webhooks::{WebhookChange};
+use crate::store::webhooks::WebhookChange;
 
 /// The maximum size of the data of a proposal, in bytes.
 pub const MAX_DATA_BYTES: usize = 64 * 1024;
@@ -159,9 +159,9 @@ impl Command {
             Command::Take(take) => take.check(),
             Command::Transact(steps) => check_steps(steps),
             Command::Delete { machine, id, .. } => check_instance(machine, id),
-            Command::Drop { machine } if machine == BUILT_IN => {
-                Err(CheckError::Malformed { detail: format!("cannot delete the built-in machine {BUILT_IN:?}") })
-            }
+            Command::Drop { machine } if machine == BUILT_IN => Err(CheckError::Malformed {
+                detail: format!("cannot delete the built-in machine {BUILT_IN:?}"),
+            }),
             Command::Drop { machine } => check_machine(machine),
             Command::Migrate { machine, after } => {
                 check_machine(machine)?;
@@ -217,7 +217,8 @@ impl ProposeCommand {
 
 fn check_steps(steps: &[Command]) -> Result<(), CheckError> {
     if steps.is_empty() || steps.len() > MAX_TRANSACTION_STEPS {
-        let detail = format!("a transaction must have 1 to {MAX_TRANSACTION_STEPS} steps, found {}", steps.len());
+        let detail =
+            format!("a transaction must have 1 to {MAX_TRANSACTION_STEPS} steps, found {}", steps.len());
         return Err(CheckError::Malformed { detail });
     }
     let mut bytes = Vec::new();
@@ -251,4 +252,3 @@ fn check_instance(machine: &str, id: &str) -> Result<(), CheckError> {
     check_machine(machine)?;
     check_id(id).map_err(malformed("id"))
 }
-

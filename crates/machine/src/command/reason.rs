@@ -2,13 +2,13 @@
 //!
 //! A reason is part of the replicated state and holds only data. Wording may change between releases, so a node formats the message when it responds.
 
-use quorate_api::outcome::{RejectionCode};
+use quorate_api::outcome::RejectionCode;
 use quorate_definition::expr::{EvalError, EvalErrorKind, Expression};
 use quorate_definition::field::{FieldError, FieldErrorKind};
-use quorate_definition::{quoted};
+use quorate_definition::quoted;
 
-use crate::command::error::{CheckError};
-use crate::command::signed::{SignatureError};
+use crate::command::error::CheckError;
+use crate::command::signed::SignatureError;
 
 /// Why a command was rejected. Its `Display` is the message for users.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -181,7 +181,9 @@ impl Reason {
             Reason::MachineNotFound { machine: name }
             | Reason::UnknownEvent { event: name }
             | Reason::UnknownState { to: name }
-            | Reason::InvalidField { error: FieldError { field: name, kind: FieldErrorKind::Unknown }, .. } => Some(name),
+            | Reason::InvalidField {
+                error: FieldError { field: name, kind: FieldErrorKind::Unknown }, ..
+            } => Some(name),
             _ => None,
         }
     }
@@ -200,7 +202,9 @@ impl Reason {
                 RejectionCode::NoTransition
             }
             Reason::Final { .. } => RejectionCode::Final,
-            Reason::Conflict { .. } | Reason::NotFinal { .. } | Reason::InUse { .. } => RejectionCode::Conflict,
+            Reason::Conflict { .. } | Reason::NotFinal { .. } | Reason::InUse { .. } => {
+                RejectionCode::Conflict
+            }
             Reason::TooLarge => RejectionCode::TooLarge,
             Reason::Signature(_) | Reason::MissingRole { .. } => RejectionCode::Forbidden,
             Reason::InvalidField { source: FieldSource::Assignment | FieldSource::Migration, .. } => {
@@ -209,9 +213,8 @@ impl Reason {
             Reason::Malformed | Reason::InvalidField { .. } | Reason::InvalidCondition { .. } => {
                 RejectionCode::PayloadInvalid
             }
-            Reason::Expression { error: EvalError { kind: EvalErrorKind::Cost, .. }, .. } | Reason::OverBudget => {
-                RejectionCode::CostExceeded
-            }
+            Reason::Expression { error: EvalError { kind: EvalErrorKind::Cost, .. }, .. }
+            | Reason::OverBudget => RejectionCode::CostExceeded,
             Reason::GuardFalse { .. } | Reason::Expression { .. } => RejectionCode::GuardFailed,
         }
     }
@@ -229,7 +232,10 @@ impl std::fmt::Display for Reason {
                 write!(f, "the cluster is full: {} (limit {max_instances})", counted(*instances))
             }
             Reason::MemoryLimit { bytes, max_bytes } => {
-                write!(f, "the cluster is full: instances and definitions use {bytes} bytes (limit {max_bytes})")
+                write!(
+                    f,
+                    "the cluster is full: instances and definitions use {bytes} bytes (limit {max_bytes})"
+                )
             }
             Reason::StateLimit { state, max, group } => {
                 write!(f, "state {state:?} has reached its limit of {}", counted(*max))?;
@@ -237,7 +243,9 @@ impl std::fmt::Display for Reason {
             }
             Reason::UnknownEvent { event } => write!(f, "unknown event {}", quoted(event)),
             Reason::UnknownState { to } => write!(f, "unknown state {}", quoted(to)),
-            Reason::NotHandled { state, event } => write!(f, "event {event:?} is not allowed in state {state:?}"),
+            Reason::NotHandled { state, event } => {
+                write!(f, "event {event:?} is not allowed in state {state:?}")
+            }
             Reason::NoPath { state, to } => write!(f, "no transition from state {state:?} to {to:?}"),
             Reason::Final { state } => write!(f, "state {state:?} is final and accepts no events"),
             Reason::Conflict { expected_state, expected_revision, state, revision } => {
@@ -246,7 +254,10 @@ impl std::fmt::Display for Reason {
                     (Some(expected), None) => write!(f, "expected state {expected}, found {state:?}"),
                     (None, Some(expected)) => write!(f, "expected revision {expected}, found {revision}"),
                     (Some(name), Some(number)) => {
-                        write!(f, "expected state {name} at revision {number}, found {state:?} at revision {revision}")
+                        write!(
+                            f,
+                            "expected state {name} at revision {number}, found {state:?} at revision {revision}"
+                        )
                     }
                 }
             }
@@ -256,7 +267,9 @@ impl std::fmt::Display for Reason {
             Reason::InvalidField { source, error } => match source {
                 FieldSource::Context => write!(f, "context {error}"),
                 FieldSource::Payload { .. } => write!(f, "data {error}"),
-                FieldSource::Assignment => write!(f, "invalid assignment: ctx.{} {}", error.field, error.kind),
+                FieldSource::Assignment => {
+                    write!(f, "invalid assignment: ctx.{} {}", error.field, error.kind)
+                }
                 FieldSource::Migration => write!(f, "cannot migrate: ctx.{} {}", error.field, error.kind),
             },
             Reason::MissingRole { event, roles } => match &roles[..] {
@@ -265,14 +278,18 @@ impl std::fmt::Display for Reason {
             },
             Reason::GuardFalse { event, guard } => write!(f, "guard failed for event {event:?}: {guard}"),
             Reason::Expression { text, error } => write!(f, "{error} in {}", quoted(text)),
-            Reason::InvalidCondition { condition } => write!(f, "invalid `where` expression {}", quoted(condition)),
-            Reason::NotFinal { state } => write!(f, "cannot delete the instance: state {state:?} is not final"),
+            Reason::InvalidCondition { condition } => {
+                write!(f, "invalid `where` expression {}", quoted(condition))
+            }
+            Reason::NotFinal { state } => {
+                write!(f, "cannot delete the instance: state {state:?} is not final")
+            }
             Reason::InUse { instances } => {
                 write!(f, "cannot delete the machine: it still has {}", counted(*instances))
             }
-            Reason::OverBudget => {
-                f.write_str("command exceeds the cost limit: it examines too many events, instances or versions")
-            }
+            Reason::OverBudget => f.write_str(
+                "command exceeds the cost limit: it examines too many events, instances or versions",
+            ),
         }
     }
 }

@@ -1,11 +1,11 @@
 //! Replies to commands. They are cached for retries as part of the replicated state, so they stay small.
 
 use quorate_api::outcome::{Committed, Created, Ignored, Rejection};
-use quorate_api::take::{Deleted};
-use quorate_definition::{Hash};
+use quorate_api::take::Deleted;
+use quorate_definition::Hash;
 
-use crate::command::reason::{Reason};
-use crate::command::table_outcome::{TableOutcome};
+use crate::command::reason::Reason;
+use crate::command::table_outcome::TableOutcome;
 
 /// The reply to a command.
 #[derive(Clone, PartialEq, Eq, Debug)]

@@ -4,19 +4,19 @@
 //! Each signature is checked twice: by the node that receives the proposal, and in `apply` on every node. Only `apply` checks for expiry and replays.
 //! A retry gets the stored reply without reaching `apply`, even after the signature has expired.
 
-use quorate_api::access::{Role};
-use quorate_api::header::{check_key};
-use quorate_api::proposal::{Expect};
+use quorate_api::access::Role;
+use quorate_api::header::check_key;
+use quorate_api::proposal::Expect;
 use quorate_api::signed::{PURPOSE, Proof, to_hex};
-use quorate_definition::{Hash};
-use quorate_replica::request::{RequestId};
+use quorate_definition::Hash;
+use quorate_replica::request::RequestId;
 use ring::signature::{ED25519, UnparsedPublicKey};
-use serde::{Deserialize};
-use serde_json::value::{RawValue};
+use serde::Deserialize;
+use serde_json::value::RawValue;
 
 use crate::command::error::{CheckError, at_most, malformed};
 use crate::command::{MAX_DATA_BYTES, ProposeCommand, Trigger};
-use crate::store::principals::{Principals};
+use crate::store::principals::Principals;
 
 /// The maximum size of a signed proposal's JSON text, in bytes. It allows for the largest proposal data, plus 8 KiB for the rest of the text.
 pub const MAX_SIGNED_BYTES: usize = MAX_DATA_BYTES + 8 * 1024;
@@ -59,9 +59,7 @@ pub enum SignatureError {
     #[error("the signer has no key in this cluster; create one with `quorate key create NAME`")]
     UnknownKey,
     /// The signature does not match the text and the signer's public key.
-    #[error(
-        "invalid signature; sign the exact bytes that you send, with the signer's key"
-    )]
+    #[error("invalid signature; sign the exact bytes that you send, with the signer's key")]
     Invalid,
     /// The proposal was signed for another cluster.
     #[error("the proposal was signed for another cluster; use a key created for this one")]
@@ -131,7 +129,8 @@ impl SignedProposal {
             (None, Some(state), None) => Trigger::State(state),
             _ => return Err(malformed(WHAT)("exactly one of `event` and `to` is required")),
         };
-        let (data, expect) = (proposal.data.map(|data| data.get().to_owned()), proposal.expect.unwrap_or_default());
+        let (data, expect) =
+            (proposal.data.map(|data| data.get().to_owned()), proposal.expect.unwrap_or_default());
         let proposal = ProposeCommand { machine, id, trigger, data, expect, roles: None };
         proposal.check()?;
         Ok(Statement { by, cluster, key, until_ms, proposal })

@@ -1,13 +1,13 @@
 //! Completes a rejection with the details that `apply` leaves out.
 
-use quorate_api::outcome::{Rejection};
-use quorate_definition::expr::{Expression};
+use quorate_api::outcome::Rejection;
+use quorate_definition::expr::Expression;
 use quorate_definition::{Definition, did_you_mean};
 
 use crate::command::reason::{FieldSource, Reason};
-use crate::command::reply::{Rejected};
-use crate::registry::{Registry};
-use crate::store::query::{QueryError};
+use crate::command::reply::Rejected;
+use crate::registry::Registry;
+use crate::store::query::QueryError;
 
 /// The most names that a suggestion considers, because `apply` waits while a query runs.
 pub(crate) const MAX_SUGGESTION_CANDIDATES: usize = 100;
@@ -29,7 +29,8 @@ impl Registry {
             rejection.detail = detail;
         }
         if let (None, Some(definition), Some(state)) = (&rejection.allowed, definition, &rejection.state) {
-            rejection.allowed = definition.state(state).map(|state| definition.allowed(state).map(str::to_owned).collect());
+            rejection.allowed =
+                definition.state(state).map(|state| definition.allowed(state).map(str::to_owned).collect());
         }
         rejection
     }
@@ -40,7 +41,8 @@ impl Registry {
             return Some(QueryError::Condition { what: error.describe(condition) }.to_string());
         }
         let name = reason.unknown_name()?;
-        let similar = did_you_mean(name, self.known_names(reason, definition)?.take(MAX_SUGGESTION_CANDIDATES))?;
+        let similar =
+            did_you_mean(name, self.known_names(reason, definition)?.take(MAX_SUGGESTION_CANDIDATES))?;
         // The name may have been defined since the rejection.
         (similar != name).then(|| format!("{reason}; did you mean {similar:?}?"))
     }

@@ -1,15 +1,15 @@
 //! The feed: the newest changes of all machines as events, in log order. It is part of the replicated state and of snapshots, so a reader can
 //! continue on any node and after a restart. The oldest events are evicted when the feed is full; a reader that needs them gets an error.
 
-use std::collections::{VecDeque};
-use std::sync::{Arc};
+use std::collections::VecDeque;
+use std::sync::Arc;
 
 use quorate_api::feed::{EventFilter, Place};
 use quorate_api::history::{HistoryKind, HistoryRecord};
-use quorate_definition::{Definition};
-use quorate_replica::state_machine::{Context};
+use quorate_definition::Definition;
+use quorate_replica::state_machine::Context;
 
-use crate::store::instance::{history_record, Cause, Instance, RecordMeta, TransitionRecord};
+use crate::store::instance::{Cause, Instance, RecordMeta, TransitionRecord, history_record};
 
 /// One change to an instance or a machine. Cloning is cheap.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -192,7 +192,6 @@ impl Feed {
         let events = self.chunks.range(first..).flat_map(|chunk| chunk.iter());
         events.skip_while(move |event| event.place() <= place)
     }
-
 }
 
 impl FeedEvent {
@@ -230,7 +229,6 @@ impl FeedEvent {
     fn bytes(&self) -> usize {
         EVENT_BYTES + self.id.len() + self.meta.bytes()
     }
-
 }
 
 /// The maximum number of events in a chunk. Copying a chunk takes a few microseconds.

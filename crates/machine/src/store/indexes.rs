@@ -2,13 +2,13 @@
 //! groups by. The indexes are computed from the instances, so snapshots do not contain them.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::ops::{Bound};
-use std::sync::{Arc};
+use std::ops::Bound;
+use std::sync::Arc;
 
-use quorate_definition::expr::{Data};
+use quorate_definition::expr::Data;
 use quorate_definition::{Definition, StateId};
 
-use crate::store::instance::{Instance};
+use crate::store::instance::Instance;
 
 /// Secondary indexes of all instances, to find the next timeout, the oldest instance of a state, and the counts for state limits.
 #[derive(Clone, Debug, Default)]

@@ -1,18 +1,18 @@
 //! One instance: its state and its history.
 
-use std::collections::{VecDeque};
-use std::sync::{Arc};
+use std::collections::VecDeque;
+use std::sync::Arc;
 
 use quorate_api::history::{HistoryKind, HistoryRecord};
-use quorate_api::outcome::{RejectionCode};
-use quorate_definition::expr::{Data};
+use quorate_api::outcome::RejectionCode;
+use quorate_definition::expr::Data;
 use quorate_definition::{StateId, field};
-use quorate_replica::state_machine::{Context};
+use quorate_replica::state_machine::Context;
 
-use crate::command::signed::{SignedRecord};
-use crate::command::{Trigger};
-use crate::limits::{Limits};
-use crate::store::request_id::{format_request_id};
+use crate::command::Trigger;
+use crate::command::signed::SignedRecord;
+use crate::limits::Limits;
+use crate::store::request_id::format_request_id;
 
 /// One instance of a machine. To save memory, it refers to states and events by their positions in the definition, not by name.
 #[derive(Clone, PartialEq, Eq, Debug)]

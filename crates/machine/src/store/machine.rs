@@ -1,12 +1,12 @@
 //! One machine of the registry: its versions, its instances and the counts of its states.
 
-use std::collections::{BTreeMap};
-use std::sync::{Arc};
+use std::collections::BTreeMap;
+use std::sync::Arc;
 
 use quorate_definition::{Definition, StateId};
-use quorate_replica::shared_map::{SharedMap};
+use quorate_replica::shared_map::SharedMap;
 
-use crate::store::instance::{Instance};
+use crate::store::instance::Instance;
 
 /// One machine: its versions and its instances.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
@@ -44,10 +44,7 @@ impl Machine {
 
     /// Adds `change` to the counter of instances that have the given version and state.
     pub(crate) fn count(&mut self, (version, state): (u64, StateId), change: i64) {
-        let states = self
-            .counts
-            .get_mut(&version)
-            .expect("every version has counters");
+        let states = self.counts.get_mut(&version).expect("every version has counters");
         let count = &mut states[usize::from(state.0)];
         let total = self.totals.entry(self.versions[&version].shared_state(state)).or_default();
         for count in [count, total] {

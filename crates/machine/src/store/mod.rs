@@ -15,15 +15,15 @@ pub(crate) mod query;
 pub(crate) mod request_id;
 pub(crate) mod webhooks;
 
-use std::sync::{Arc};
+use std::sync::Arc;
 
-use quorate_definition::meter::{Meter};
+use quorate_definition::meter::Meter;
 use quorate_definition::{Definition, field};
 
-use crate::apply::cost::{WRITE_COST};
-use crate::apply::fire::{group_cost};
-use crate::limits::{Limits};
-use crate::registry::{Registry};
+use crate::apply::cost::WRITE_COST;
+use crate::apply::fire::group_cost;
+use crate::limits::Limits;
+use crate::registry::Registry;
 use crate::store::instance::{Instance, RecordMeta};
 
 impl Registry {

@@ -2,14 +2,14 @@
 //!
 //! They are replicated, so every node refuses a revoked token. Only the SHA-256 of a token is stored.
 
-use std::collections::{BTreeMap};
-use std::sync::{Arc};
+use std::collections::BTreeMap;
+use std::sync::Arc;
 
 use quorate_api::access::{Grant, Role, check_principal, roles_for};
-use quorate_definition::{Hash};
+use quorate_definition::Hash;
 
-use crate::command::error::{CheckError};
-use crate::command::table_outcome::{TableOutcome};
+use crate::command::error::CheckError;
+use crate::command::table_outcome::TableOutcome;
 
 /// A user or a program that may access the cluster.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -200,7 +200,8 @@ impl AccessChange {
                 check_principal(name).map_err(invalid)?;
                 let grants = &principal.grants;
                 if grants.is_empty() || grants.len() > MAX_GRANTS {
-                    let detail = format!("a principal must have 1 to {MAX_GRANTS} roles, found {}", grants.len());
+                    let detail =
+                        format!("a principal must have 1 to {MAX_GRANTS} roles, found {}", grants.len());
                     return Err(invalid(detail));
                 }
                 grants.iter().try_for_each(|grant| match grant.to_string().parse::<Grant>() {

@@ -1,23 +1,23 @@
 //! Read-only queries. They return the types of the HTTP API.
 
-use std::ops::{Bound};
-use std::sync::{Arc};
+use std::ops::Bound;
+use std::sync::Arc;
 
-use quorate_api::definition::{MachineSummary};
+use quorate_api::definition::MachineSummary;
 use quorate_api::feed::{EventFilter, Place};
 use quorate_api::history::{HistoryKind, HistoryPage, HistoryRecord};
 use quorate_api::instance::{Count, InstanceSummary};
-use quorate_definition::meter::{Meter};
+use quorate_definition::meter::Meter;
 use quorate_definition::{BUILT_IN, Definition, StateId, did_you_mean, field};
 
-use crate::apply::condition::{Condition};
-use crate::command::{Trigger};
-use crate::registry::{Registry};
-use crate::store::describe::{MAX_SUGGESTION_CANDIDATES};
-use crate::store::feed::{FeedPage};
-use crate::store::indexes::{AgeKey};
-use crate::store::instance::{history_record, Cause, Instance, RejectionRecord, TransitionRecord};
-use crate::store::machine::{Machine};
+use crate::apply::condition::Condition;
+use crate::command::Trigger;
+use crate::registry::Registry;
+use crate::store::describe::MAX_SUGGESTION_CANDIDATES;
+use crate::store::feed::FeedPage;
+use crate::store::indexes::AgeKey;
+use crate::store::instance::{Cause, Instance, RejectionRecord, TransitionRecord, history_record};
+use crate::store::machine::Machine;
 
 /// Selects the instances that a list query returns.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
@@ -179,8 +179,8 @@ impl Registry {
             found.check_state(state)?;
         }
         let condition = Condition::new(filter.condition.as_deref(), found, filter.now_ms, &Meter::default());
-        let mut condition = condition.map_err(|error| {
-            QueryError::Condition { what: error.describe(filter.condition.as_deref().unwrap_or_default()) }
+        let mut condition = condition.map_err(|error| QueryError::Condition {
+            what: error.describe(filter.condition.as_deref().unwrap_or_default()),
         })?;
         let meter = Meter::new(MAX_LIST_SCAN);
         let by_age = filter.before_ms.map(|before_ms| self.by_age(found, filter, before_ms, after));
@@ -331,7 +331,11 @@ impl Registry {
     pub(crate) fn machine(&self, name: &str) -> Result<&Machine, QueryError> {
         self.machines.get(name).ok_or_else(|| QueryError::MachineNotFound {
             machine: name.to_owned(),
-            suggestion: did_you_mean(name, self.machines.keys().take(MAX_SUGGESTION_CANDIDATES).map(AsRef::as_ref)).map(str::to_owned),
+            suggestion: did_you_mean(
+                name,
+                self.machines.keys().take(MAX_SUGGESTION_CANDIDATES).map(AsRef::as_ref),
+            )
+            .map(str::to_owned),
         })
     }
 
@@ -444,7 +448,11 @@ pub(crate) fn parse_age_cursor(cursor: &str) -> Option<AgeKey> {
     Some((at_ms.parse().ok()?, id.into()))
 }
 
-fn transition_record(machine: &Machine, transition: &TransitionRecord, revision: u64) -> HistoryRecord<String> {
+fn transition_record(
+    machine: &Machine,
+    transition: &TransitionRecord,
+    revision: u64,
+) -> HistoryRecord<String> {
     let to = machine.name_of(transition.version, transition.to);
     let from = || machine.name_of(transition.version, transition.from);
     let what = match transition.cause {

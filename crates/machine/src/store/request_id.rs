@@ -2,7 +2,7 @@
 
 use std::fmt::Write as _;
 
-use quorate_replica::request::{RequestId};
+use quorate_replica::request::RequestId;
 
 /// Formats a request id for the history. A session request becomes `<32 hex digits>:<sequence>`; an idempotency key is used as it is.
 pub(crate) fn format_request_id(request: &RequestId) -> String {

@@ -1,13 +1,13 @@
 //! Webhooks and their delivery progress. Both are replicated, so a new leader resumes where the previous one stopped.
 
-use std::collections::{BTreeMap};
-use std::sync::{Arc};
+use std::collections::BTreeMap;
+use std::sync::Arc;
 
 use quorate_api::feed::{EventFilter, Place};
 use quorate_definition::{check_id, check_name};
 
 use crate::command::error::{CheckError, at_most, malformed};
-use crate::command::table_outcome::{TableOutcome};
+use crate::command::table_outcome::TableOutcome;
 
 /// A webhook: a URL that receives events of the feed, and its delivery progress.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -124,7 +124,6 @@ impl Webhooks {
         }
         TableOutcome::Done
     }
-
 }
 
 impl WebhookChange {
@@ -143,7 +142,6 @@ impl WebhookChange {
             }
         }
     }
-
 }
 
 /// The maximum number of webhooks.

@@ -137,7 +137,6 @@ struct MigrateProto {
     after: Option<String>,
 }
 
-
 impl Codec for Command {
     fn encode(&self, out: &mut Vec<u8>) {
         encode(&CommandProto::from(self), out);
@@ -151,12 +150,15 @@ impl Codec for Command {
 impl From<&Command> for CommandProto {
     fn from(command: &Command) -> CommandProto {
         let kind = match command {
-            Command::Define { canonical_json, hash } => {
-                CommandKind::Define(DefineProto { canonical_json: canonical_json.clone(), hash: hash.0.to_vec() })
-            }
-            Command::Create { machine, id, context } => {
-                CommandKind::Create(CreateProto { machine: machine.clone(), id: id.clone(), context: context.clone() })
-            }
+            Command::Define { canonical_json, hash } => CommandKind::Define(DefineProto {
+                canonical_json: canonical_json.clone(),
+                hash: hash.0.to_vec(),
+            }),
+            Command::Create { machine, id, context } => CommandKind::Create(CreateProto {
+                machine: machine.clone(),
+                id: id.clone(),
+                context: context.clone(),
+            }),
             Command::Propose(proposal) => {
                 let ProposeCommand { machine, id, trigger, data, expect, roles } = proposal.clone();
                 CommandKind::Propose(ProposeProto {
@@ -187,7 +189,9 @@ impl From<&Command> for CommandProto {
                 CommandKind::Migrate(MigrateProto { machine: machine.clone(), after: after.clone() })
             }
             Command::Access(change) => CommandKind::Access(AccessProto::new(change, None)),
-            Command::AccessBy { change, requester } => CommandKind::Access(AccessProto::new(change, Some(requester))),
+            Command::AccessBy { change, requester } => {
+                CommandKind::Access(AccessProto::new(change, Some(requester)))
+            }
             Command::Webhook { name, change } => CommandKind::Webhook(WebhookChangeProto::new(name, change)),
         };
         CommandProto { kind: Some(kind) }
@@ -202,7 +206,9 @@ impl TryFrom<CommandProto> for Command {
             CommandKind::Define(define) => {
                 Command::Define { canonical_json: define.canonical_json, hash: hash(&define.hash)? }
             }
-            CommandKind::Create(CreateProto { machine, id, context }) => Command::Create { machine, id, context },
+            CommandKind::Create(CreateProto { machine, id, context }) => {
+                Command::Create { machine, id, context }
+            }
             CommandKind::Propose(proposal) => Command::Propose(ProposeCommand {
                 machine: proposal.machine,
                 id: proposal.id,
@@ -230,7 +236,9 @@ impl TryFrom<CommandProto> for Command {
                 (change, None) => Command::Access(change),
                 (change, Some(requester)) => Command::AccessBy { change, requester },
             },
-            CommandKind::Webhook(change) => change.into_parts().map(|(name, change)| Command::Webhook { name, change })?,
+            CommandKind::Webhook(change) => {
+                change.into_parts().map(|(name, change)| Command::Webhook { name, change })?
+            }
         })
     }
 }

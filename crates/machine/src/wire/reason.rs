@@ -11,7 +11,10 @@ use crate::command::signed::SignatureError;
 
 #[derive(Clone, PartialEq, Message)]
 pub(super) struct ReasonProto {
-    #[prost(oneof = "ReasonKind", tags = "1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15, 16, 17, 18, 19, 20, 21, 22, 23")]
+    #[prost(
+        oneof = "ReasonKind",
+        tags = "1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15, 16, 17, 18, 19, 20, 21, 22, 23"
+    )]
     kind: Option<ReasonKind>,
 }
 
@@ -187,7 +190,6 @@ enum ConstraintKind {
     ContextTooLarge(()),
 }
 
-
 const SIGNATURE_ERRORS: [SignatureError; 7] = {
     use SignatureError::{Expired, Invalid, NoRole, OtherCluster, OtherRequest, Repeated, UnknownKey};
     [UnknownKey, Invalid, OtherCluster, NoRole, Expired, OtherRequest, Repeated]
@@ -198,34 +200,56 @@ const EVAL_ERRORS: [EvalErrorKind; 6] = {
     [Overflow, DivisionByZero, Null, IndexOutOfRange, TooLong, Cost]
 };
 
-const TYPES: [Type; 8] =
-    [Type::Null, Type::Bool, Type::Int, Type::String, Type::BoolList, Type::IntList, Type::StringList, Type::EmptyList];
+const TYPES: [Type; 8] = [
+    Type::Null,
+    Type::Bool,
+    Type::Int,
+    Type::String,
+    Type::BoolList,
+    Type::IntList,
+    Type::StringList,
+    Type::EmptyList,
+];
 
 impl From<Reason> for ReasonProto {
     fn from(reason: Reason) -> ReasonProto {
         let kind = match reason {
             Reason::MachineNotFound { machine } => ReasonKind::MachineNotFound(machine),
-            Reason::InstanceNotFound { machine, id } => ReasonKind::InstanceNotFound(InstanceNameProto { machine, id }),
+            Reason::InstanceNotFound { machine, id } => {
+                ReasonKind::InstanceNotFound(InstanceNameProto { machine, id })
+            }
             Reason::AlreadyExists { id } => ReasonKind::AlreadyExists(id),
-            Reason::InstanceLimit { instances, max_instances } => ReasonKind::InstanceLimit(UsageProto { used: instances, limit: max_instances }),
-            Reason::MemoryLimit { bytes, max_bytes } => ReasonKind::MemoryLimit(UsageProto { used: bytes, limit: max_bytes }),
-            Reason::StateLimit { state, max, group } => ReasonKind::StateLimit(StateLimitProto { state, max, group }),
+            Reason::InstanceLimit { instances, max_instances } => {
+                ReasonKind::InstanceLimit(UsageProto { used: instances, limit: max_instances })
+            }
+            Reason::MemoryLimit { bytes, max_bytes } => {
+                ReasonKind::MemoryLimit(UsageProto { used: bytes, limit: max_bytes })
+            }
+            Reason::StateLimit { state, max, group } => {
+                ReasonKind::StateLimit(StateLimitProto { state, max, group })
+            }
             Reason::UnknownEvent { event } => ReasonKind::UnknownEvent(event),
             Reason::UnknownState { to } => ReasonKind::UnknownState(to),
             Reason::NotHandled { state, event } => ReasonKind::NotHandled(NotHandledProto { state, event }),
             Reason::NoPath { state, to } => ReasonKind::NoPath(NoPathProto { state, to }),
             Reason::Final { state } => ReasonKind::Final(state),
-            Reason::Conflict { expected_state, expected_revision, state, revision } => ReasonKind::Conflict(ConflictProto { expected_state, expected_revision, state, revision }),
+            Reason::Conflict { expected_state, expected_revision, state, revision } => {
+                ReasonKind::Conflict(ConflictProto { expected_state, expected_revision, state, revision })
+            }
             Reason::Malformed => ReasonKind::Malformed(()),
             Reason::TooLarge => ReasonKind::TooLarge(()),
-            Reason::MissingRole { event, roles } => ReasonKind::MissingRole(MissingRoleProto { event, roles }),
+            Reason::MissingRole { event, roles } => {
+                ReasonKind::MissingRole(MissingRoleProto { event, roles })
+            }
             Reason::GuardFalse { event, guard } => ReasonKind::GuardFalse(GuardFalseProto { event, guard }),
             Reason::InvalidCondition { condition } => ReasonKind::InvalidCondition(condition),
             Reason::NotFinal { state } => ReasonKind::NotFinal(state),
             Reason::InUse { instances } => ReasonKind::InUse(instances),
             Reason::OverBudget => ReasonKind::OverBudget(()),
             Reason::Signature(error) => ReasonKind::Signature(error as u32),
-            Reason::InvalidField { source, error } => ReasonKind::InvalidField(InvalidFieldProto::new(source, error)),
+            Reason::InvalidField { source, error } => {
+                ReasonKind::InvalidField(InvalidFieldProto::new(source, error))
+            }
             Reason::Expression { text, error } => {
                 ReasonKind::Expression(ExpressionProto { text, at: error.at as u64, kind: error.kind as u32 })
             }
@@ -240,30 +264,47 @@ impl TryFrom<ReasonProto> for Reason {
     fn try_from(reason: ReasonProto) -> Result<Reason, DecodeError> {
         Ok(match required(reason.kind, "rejection reason")? {
             ReasonKind::MachineNotFound(machine) => Reason::MachineNotFound { machine },
-            ReasonKind::InstanceNotFound(InstanceNameProto { machine, id }) => Reason::InstanceNotFound { machine, id },
+            ReasonKind::InstanceNotFound(InstanceNameProto { machine, id }) => {
+                Reason::InstanceNotFound { machine, id }
+            }
             ReasonKind::AlreadyExists(id) => Reason::AlreadyExists { id },
-            ReasonKind::InstanceLimit(UsageProto { used: instances, limit: max_instances }) => Reason::InstanceLimit { instances, max_instances },
-            ReasonKind::MemoryLimit(UsageProto { used: bytes, limit: max_bytes }) => Reason::MemoryLimit { bytes, max_bytes },
-            ReasonKind::StateLimit(StateLimitProto { state, max, group }) => Reason::StateLimit { state, max, group },
+            ReasonKind::InstanceLimit(UsageProto { used: instances, limit: max_instances }) => {
+                Reason::InstanceLimit { instances, max_instances }
+            }
+            ReasonKind::MemoryLimit(UsageProto { used: bytes, limit: max_bytes }) => {
+                Reason::MemoryLimit { bytes, max_bytes }
+            }
+            ReasonKind::StateLimit(StateLimitProto { state, max, group }) => {
+                Reason::StateLimit { state, max, group }
+            }
             ReasonKind::UnknownEvent(event) => Reason::UnknownEvent { event },
             ReasonKind::UnknownState(to) => Reason::UnknownState { to },
             ReasonKind::NotHandled(NotHandledProto { state, event }) => Reason::NotHandled { state, event },
             ReasonKind::NoPath(NoPathProto { state, to }) => Reason::NoPath { state, to },
             ReasonKind::Final(state) => Reason::Final { state },
-            ReasonKind::Conflict(ConflictProto { expected_state, expected_revision, state, revision }) => Reason::Conflict { expected_state, expected_revision, state, revision },
+            ReasonKind::Conflict(ConflictProto { expected_state, expected_revision, state, revision }) => {
+                Reason::Conflict { expected_state, expected_revision, state, revision }
+            }
             ReasonKind::Malformed(()) => Reason::Malformed,
             ReasonKind::TooLarge(()) => Reason::TooLarge,
-            ReasonKind::MissingRole(MissingRoleProto { event, roles }) => Reason::MissingRole { event, roles },
+            ReasonKind::MissingRole(MissingRoleProto { event, roles }) => {
+                Reason::MissingRole { event, roles }
+            }
             ReasonKind::GuardFalse(GuardFalseProto { event, guard }) => Reason::GuardFalse { event, guard },
             ReasonKind::InvalidCondition(condition) => Reason::InvalidCondition { condition },
             ReasonKind::NotFinal(state) => Reason::NotFinal { state },
             ReasonKind::InUse(instances) => Reason::InUse { instances },
             ReasonKind::OverBudget(()) => Reason::OverBudget,
-            ReasonKind::Signature(number) => Reason::Signature(variant(&SIGNATURE_ERRORS, number, "signature error")?),
+            ReasonKind::Signature(number) => {
+                Reason::Signature(variant(&SIGNATURE_ERRORS, number, "signature error")?)
+            }
             ReasonKind::InvalidField(invalid) => invalid.into_reason()?,
             ReasonKind::Expression(ExpressionProto { text, at, kind }) => {
                 let at = required(Some(size(at)?).filter(|at| *at <= text.len()), "position in expression")?;
-                Reason::Expression { text, error: EvalError { at, kind: variant(&EVAL_ERRORS, kind, "evaluation error")? } }
+                Reason::Expression {
+                    text,
+                    error: EvalError { at, kind: variant(&EVAL_ERRORS, kind, "evaluation error")? },
+                }
             }
         })
     }

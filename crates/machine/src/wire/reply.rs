@@ -236,7 +236,6 @@ struct FailureProto {
     rejected: Option<RejectedProto>,
 }
 
-
 impl Codec for Reply {
     fn encode(&self, out: &mut Vec<u8>) {
         encode(&ReplyProto::from(self.clone()), out);
@@ -257,11 +256,15 @@ impl From<Reply> for ReplyProto {
             Reply::Created(Created { machine, id, state, revision, version, index, term }) => {
                 (index, term, ReplyKind::Created(CreatedProto { machine, id, state, revision, version }))
             }
-            Reply::Committed(committed) => (committed.index, committed.term, ReplyKind::Committed(committed.into())),
+            Reply::Committed(committed) => {
+                (committed.index, committed.term, ReplyKind::Committed(committed.into()))
+            }
             Reply::Ignored(Ignored { event, state, revision, version, index, term }) => {
                 (index, term, ReplyKind::Ignored(IgnoredProto { event, state, revision, version }))
             }
-            Reply::Rejected(rejected) => (rejected.index, rejected.term, ReplyKind::Rejected(Box::new(rejected.into()))),
+            Reply::Rejected(rejected) => {
+                (rejected.index, rejected.term, ReplyKind::Rejected(Box::new(rejected.into())))
+            }
             Reply::Table(TableChanged { outcome, index, term }) => {
                 (index, term, ReplyKind::Table(TableProto { outcome: Some(outcome.into()) }))
             }
@@ -274,13 +277,19 @@ impl From<Reply> for ReplyProto {
                 (index, term, ReplyKind::Deleted(DeletedProto { machine, id, state, revision }))
             }
             Reply::Transacted(Transacted { replies, failed, index, term }) => {
-                let replies = replies.into_iter().map(|reply| ReplyProto::from(reply).encode_to_vec()).collect();
+                let replies =
+                    replies.into_iter().map(|reply| ReplyProto::from(reply).encode_to_vec()).collect();
                 (index, term, ReplyKind::Transacted(TransactedProto { replies, failed }))
             }
             Reply::Dropped { index, term } => (index, term, ReplyKind::Dropped(())),
             Reply::Migrated(Migrated { version, moved, failed, failure, next, index, term }) => {
-                let failure = failure.map(|(id, rejected)| FailureProto { id, rejected: Some(rejected.into()) });
-                (index, term, ReplyKind::Migrated(Box::new(MigratedProto { version, moved, failed, failure, next })))
+                let failure =
+                    failure.map(|(id, rejected)| FailureProto { id, rejected: Some(rejected.into()) });
+                (
+                    index,
+                    term,
+                    ReplyKind::Migrated(Box::new(MigratedProto { version, moved, failed, failure, next })),
+                )
             }
         };
         ReplyProto { index, term, kind: Some(kind) }
@@ -304,9 +313,11 @@ impl TryFrom<ReplyProto> for Reply {
                 Reply::Ignored(Ignored { event, state, revision, version, index, term })
             }
             ReplyKind::Rejected(rejected) => Reply::Rejected(rejected.at(index, term)?),
-            ReplyKind::Table(table) => {
-                Reply::Table(TableChanged { outcome: required(table.outcome, "outcome")?.try_into()?, index, term })
-            }
+            ReplyKind::Table(table) => Reply::Table(TableChanged {
+                outcome: required(table.outcome, "outcome")?.try_into()?,
+                index,
+                term,
+            }),
             ReplyKind::Taken(TakenProto { machine, id, committed, context }) => {
                 let committed = required(committed, "transition")?.at(index, term);
                 Reply::Taken(TakenReply { machine, id, committed, context })
@@ -327,7 +338,9 @@ impl TryFrom<ReplyProto> for Reply {
             ReplyKind::Migrated(migrated) => {
                 let MigratedProto { version, moved, failed, failure, next } = *migrated;
                 let failure = match failure {
-                    Some(FailureProto { id, rejected }) => Some((id, required(rejected, "rejection")?.at(index, term)?)),
+                    Some(FailureProto { id, rejected }) => {
+                        Some((id, required(rejected, "rejection")?.at(index, term)?))
+                    }
                     None => None,
                 };
                 Reply::Migrated(Migrated { version, moved, failed, failure, next, index, term })
@@ -376,10 +389,14 @@ impl From<DefineOutcome> for DefineKind {
             DefineOutcome::Invalid => DefineKind::Invalid(()),
             DefineOutcome::NotNewer { latest } => DefineKind::NotNewer(latest),
             DefineOutcome::Full { max_bytes } => DefineKind::Full(max_bytes),
-            DefineOutcome::UnknownOldState { state, version } => DefineKind::UnknownOldState(OldStateProto { state, version }),
+            DefineOutcome::UnknownOldState { state, version } => {
+                DefineKind::UnknownOldState(OldStateProto { state, version })
+            }
             DefineOutcome::VersionTaken { hash } => DefineKind::VersionTaken(hash.0.to_vec()),
             DefineOutcome::HashMismatch { actual } => DefineKind::HashMismatch(actual.0.to_vec()),
-            DefineOutcome::LimitReached { max_definitions } => DefineKind::LimitReached(max_definitions as u64),
+            DefineOutcome::LimitReached { max_definitions } => {
+                DefineKind::LimitReached(max_definitions as u64)
+            }
         }
     }
 }
@@ -394,7 +411,9 @@ impl TryFrom<DefineKind> for DefineOutcome {
             DefineKind::Invalid(()) => DefineOutcome::Invalid,
             DefineKind::NotNewer(latest) => DefineOutcome::NotNewer { latest },
             DefineKind::Full(max_bytes) => DefineOutcome::Full { max_bytes },
-            DefineKind::UnknownOldState(OldStateProto { state, version }) => DefineOutcome::UnknownOldState { state, version },
+            DefineKind::UnknownOldState(OldStateProto { state, version }) => {
+                DefineOutcome::UnknownOldState { state, version }
+            }
             DefineKind::VersionTaken(bytes) => DefineOutcome::VersionTaken { hash: hash(&bytes)? },
             DefineKind::HashMismatch(bytes) => DefineOutcome::HashMismatch { actual: hash(&bytes)? },
             DefineKind::LimitReached(limit) => DefineOutcome::LimitReached { max_definitions: size(limit)? },

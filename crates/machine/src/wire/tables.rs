@@ -149,7 +149,6 @@ pub(super) struct PlaceProto {
     sub: u32,
 }
 
-
 impl PrincipalProto {
     pub(super) fn new(name: &str, principal: &Principal) -> PrincipalProto {
         PrincipalProto {
@@ -164,7 +163,8 @@ impl PrincipalProto {
         if self.grants.len() > MAX_GRANTS {
             return Err(DecodeError::new("principal has too many roles"));
         }
-        let grants = self.grants.iter().map(|grant| grant.parse().map_err(|_| DecodeError::new("invalid role")));
+        let grants =
+            self.grants.iter().map(|grant| grant.parse().map_err(|_| DecodeError::new("invalid role")));
         let principal = Principal {
             token: self.token.as_deref().map(hash).transpose()?,
             grants: grants.collect::<Result<_, _>>()?,
@@ -210,7 +210,9 @@ impl AccessProto {
 
     pub(super) fn into_parts(self) -> Result<(AccessChange, Option<Requester>), DecodeError> {
         let change = match required(self.change, "access change")? {
-            AccessKind::Add(add) => add.into_entry().map(|(name, principal)| AccessChange::Add { name, principal })?,
+            AccessKind::Add(add) => {
+                add.into_entry().map(|(name, principal)| AccessChange::Add { name, principal })?
+            }
             AccessKind::Revoke(name) => AccessChange::Revoke { name },
             AccessKind::Key(SetKeyProto { name, key }) => {
                 AccessChange::Key { name, key: key.map(PublicKey::try_from).transpose()? }

@@ -6,9 +6,11 @@ use quorate_api::outcome::{Committed, Created, Ignored, Outcome, Rejection};
 use quorate_api::proposal::Expect;
 use quorate_api::take::Deleted;
 use quorate_machine::{
-    AccessChange, CheckError, Command, DefineOutcome, Defined, Definition, EvalError, EvalErrorKind, EventFilter, FieldError, FieldErrorKind, FieldSource, Hash, InstanceState,
-    MAX_DATA_BYTES, MAX_DEFINITION_BYTES, MAX_TRANSACTION_STEPS, Migrated, Place, Principal, ProposeCommand, PublicKey, Reason, Rejected, Reply, Requester,
-    SignatureError, SignedProposal, TableChanged, TableOutcome, TakeCommand, TakenReply, Transacted, Trigger, Type, WebhookChange,
+    AccessChange, CheckError, Command, DefineOutcome, Defined, Definition, EvalError, EvalErrorKind,
+    EventFilter, FieldError, FieldErrorKind, FieldSource, Hash, InstanceState, MAX_DATA_BYTES,
+    MAX_DEFINITION_BYTES, MAX_TRANSACTION_STEPS, Migrated, Place, Principal, ProposeCommand, PublicKey,
+    Reason, Rejected, Reply, Requester, SignatureError, SignedProposal, TableChanged, TableOutcome,
+    TakeCommand, TakenReply, Transacted, Trigger, Type, WebhookChange,
 };
 use quorate_replica::state_machine::Codec;
 
@@ -34,7 +36,8 @@ fn commands() -> Vec<Command> {
     };
     let webhook = |change| Command::Webhook { name: "audit".into(), change };
     let place = Place { index: 3, sub: 1 };
-    let filter = EventFilter { machine: Some("job".into()), id: Some("1".into()), state: Some("Done".into()) };
+    let filter =
+        EventFilter { machine: Some("job".into()), id: Some("1".into()), state: Some("Done".into()) };
     vec![
         Command::Define { canonical_json: definition.canonical_json().to_owned(), hash: definition.hash() },
         Command::Create { machine: "job".to_owned(), id: "ä".to_owned(), context: None },
@@ -51,7 +54,10 @@ fn commands() -> Vec<Command> {
         }),
         Command::Access(AccessChange::Key { name: "ann".to_owned(), key: None }),
         Command::Signed(SignedProposal { text: "{}".to_owned(), signature: [9; 64] }),
-        Command::Propose(ProposeCommand { roles: Some(Vec::new()), ..proposal(Trigger::Force("Done".into())) }),
+        Command::Propose(ProposeCommand {
+            roles: Some(Vec::new()),
+            ..proposal(Trigger::Force("Done".into()))
+        }),
         Command::Take(TakeCommand {
             machine: "job".into(),
             state: "Init".into(),
@@ -60,31 +66,60 @@ fn commands() -> Vec<Command> {
             data: Some("{}".into()),
             roles: Some(vec!["a".into(), "b".into()]),
         }),
-        Command::Transact(vec![Command::Create { machine: "job".into(), id: "1".into(), context: Some("{}".into()) }]),
+        Command::Transact(vec![Command::Create {
+            machine: "job".into(),
+            id: "1".into(),
+            context: Some("{}".into()),
+        }]),
         Command::Delete { machine: "job".into(), id: "1".into(), force: true },
         Command::Drop { machine: "job".into() },
         Command::Migrate { machine: "job".into(), after: Some("1 2 a".into()) },
         Command::AccessBy {
             change: AccessChange::Revoke { name: "bob".into() },
-            requester: Requester { name: Some("ann".into()), token: Some(Hash([1; 32])), has_static_operator: true },
+            requester: Requester {
+                name: Some("ann".into()),
+                token: Some(Hash([1; 32])),
+                has_static_operator: true,
+            },
         },
         webhook(WebhookChange::Remove),
         webhook(WebhookChange::Report { generation: 4, place, error: Some("refused".into()) }),
-        webhook(WebhookChange::Set { url: "http://a".into(), filter, is_paused: true, cluster: 7, place: Some(place) }),
+        webhook(WebhookChange::Set {
+            url: "http://a".into(),
+            filter,
+            is_paused: true,
+            cluster: 7,
+            place: Some(place),
+        }),
     ]
 }
 
 /// One reason for each variant of the enums that reasons contain.
 fn detailed_reasons() -> Vec<Reason> {
     use {EvalErrorKind as E, FieldErrorKind as F, SignatureError as S};
-    let signatures = [S::UnknownKey, S::Invalid, S::OtherCluster, S::NoRole, S::Expired, S::OtherRequest, S::Repeated];
+    let signatures =
+        [S::UnknownKey, S::Invalid, S::OtherCluster, S::NoRole, S::Expired, S::OtherRequest, S::Repeated];
     let mut reasons = signatures.map(Reason::Signature).to_vec();
     for kind in [E::Overflow, E::DivisionByZero, E::Null, E::IndexOutOfRange, E::TooLong, E::Cost] {
         reasons.push(Reason::Expression { text: "1 / 0".into(), error: EvalError { at: 2, kind } });
     }
-    let types = [Type::Bool, Type::Int, Type::String, Type::BoolList, Type::IntList, Type::StringList].map(F::WrongType);
-    let others = [F::Missing(Type::Int), F::Unknown, F::TooSmall(-1), F::TooLarge(0), F::TooLong(3), F::TooManyItems(4), F::ContextTooLarge];
-    let sources = [FieldSource::Context, FieldSource::Payload { event: "pay".into() }, FieldSource::Assignment, FieldSource::Migration];
+    let types = [Type::Bool, Type::Int, Type::String, Type::BoolList, Type::IntList, Type::StringList]
+        .map(F::WrongType);
+    let others = [
+        F::Missing(Type::Int),
+        F::Unknown,
+        F::TooSmall(-1),
+        F::TooLarge(0),
+        F::TooLong(3),
+        F::TooManyItems(4),
+        F::ContextTooLarge,
+    ];
+    let sources = [
+        FieldSource::Context,
+        FieldSource::Payload { event: "pay".into() },
+        FieldSource::Assignment,
+        FieldSource::Migration,
+    ];
     for (kind, source) in types.into_iter().chain(others).zip(sources.into_iter().cycle()) {
         reasons.push(Reason::InvalidField { source, error: FieldError { field: "n".into(), kind } });
     }
@@ -101,10 +136,12 @@ fn replies() -> Vec<Reply> {
     let hash = Definition::lifecycle().hash();
     let (index, term, version, revision) = (1 << 40, 3, 2, 300);
     let text = |text: &str| text.to_owned();
-    let instance = InstanceState { state: text("Init"), revision, version, allowed: Some(vec![text("start")]) };
+    let instance =
+        InstanceState { state: text("Init"), revision, version, allowed: Some(vec![text("start")]) };
     let defined =
         |outcome| Reply::Defined(Defined { outcome, machine: text("job"), version, hash, index, term });
-    let rejected = |reason, instance| Reply::Rejected(Rejected { machine: text("job"), reason, instance, index, term });
+    let rejected =
+        |reason, instance| Reply::Rejected(Rejected { machine: text("job"), reason, instance, index, term });
     let mut replies = vec![
         defined(DefineOutcome::New),
         defined(DefineOutcome::Unchanged),
@@ -161,16 +198,39 @@ fn replies() -> Vec<Reply> {
     ];
     replies.extend(reasons.map(|reason| rejected(reason, Some(instance.clone()))));
     replies.extend(detailed_reasons().into_iter().map(|reason| rejected(reason, None)));
-    let (Reply::Committed(committed), Reply::Rejected(failure)) = (replies[8].clone(), replies[10].clone()) else { unreachable!() };
+    let (Reply::Committed(committed), Reply::Rejected(failure)) = (replies[8].clone(), replies[10].clone())
+    else {
+        unreachable!()
+    };
     replies.extend([
         defined(DefineOutcome::UnknownOldState { state: text("Old"), version: 1 }),
         defined(DefineOutcome::Full { max_bytes: 9 }),
         Reply::Transacted(Transacted { replies: vec![replies[10].clone()], failed: Some(0), index, term }),
-        Reply::Taken(TakenReply { machine: text("job"), id: text("7"), committed, context: Some(text("{}")) }),
+        Reply::Taken(TakenReply {
+            machine: text("job"),
+            id: text("7"),
+            committed,
+            context: Some(text("{}")),
+        }),
         Reply::NoMatch { index, term },
-        Reply::Deleted(Deleted { machine: text("job"), id: text("7"), state: text("Done"), revision, index, term }),
+        Reply::Deleted(Deleted {
+            machine: text("job"),
+            id: text("7"),
+            state: text("Done"),
+            revision,
+            index,
+            term,
+        }),
         Reply::Dropped { index, term },
-        Reply::Migrated(Migrated { version, moved: 5, failed: 1, failure: Some((text("7"), failure)), next: Some(text("1 ")), index, term }),
+        Reply::Migrated(Migrated {
+            version,
+            moved: 5,
+            failed: 1,
+            failure: Some((text("7"), failure)),
+            next: Some(text("1 ")),
+            index,
+            term,
+        }),
     ]);
     let outcomes = [
         TableOutcome::Done,
@@ -259,10 +319,7 @@ fn check_rejects_invalid_commands() {
         (create("job", &"x".repeat(257)), "id: id is too long: 257 bytes (limit 256)"),
         (create("", "7"), "machine: name must not be empty"),
         (with_data("{}".to_owned()), "ok"),
-        (
-            with_data("[1]".to_owned()),
-            "data: expected a JSON object, found '[' at byte 0",
-        ),
+        (with_data("[1]".to_owned()), "data: expected a JSON object, found '[' at byte 0"),
         (with_data("{\"a\":}".to_owned()), "data: expected a value, found '}' at byte 5"),
         (with_data("{} {}".to_owned()), "data: expected end of input, found '{' at byte 3"),
         (with_data(r#"{"a": [1, -2.5e3, "x", true, null, {"b": {}}]}"#.to_owned()), "ok"),

@@ -18,7 +18,8 @@ use quorate_definition::{Definition, check_id};
 use quorate_replica::state_machine::DecodeError;
 
 use self::records::{
-    EndProto, FeedEventProto, FeedStartProto, InstanceProto, RecordKind, RecordProto, RejectionProto, TransitionProto,
+    EndProto, FeedEventProto, FeedStartProto, InstanceProto, RecordKind, RecordProto, RejectionProto,
+    TransitionProto,
 };
 use super::tables::{PrincipalProto, WebhookProto};
 use super::{decode, encode, required};
@@ -37,7 +38,8 @@ const MAX_RECORD_BYTES: u32 = 2 << 20;
 const END_BYTES: u32 = 2 + 3 * 9;
 
 pub(crate) fn write(registry: &Registry, out: &mut dyn Write) -> io::Result<()> {
-    let mut writer = Writer { out: BufWriter::with_capacity(BUFFER_BYTES, out), buffer: Vec::new(), records: 0 };
+    let mut writer =
+        Writer { out: BufWriter::with_capacity(BUFFER_BYTES, out), buffer: Vec::new(), records: 0 };
     writer.out.write_all(&MAGIC)?;
     writer.out.write_all(&[VERSION])?;
     for (name, machine) in &registry.machines {
@@ -108,7 +110,8 @@ pub(crate) fn read(source: &mut dyn Read, limits: Limits) -> io::Result<Registry
         return Err(corrupt(DecodeError::new("not a snapshot of declared machines")));
     }
     let registry = Registry::with_limits(limits);
-    let mut restorer = Restorer { registry, machine: String::new(), instance: None, names: BTreeSet::new(), records: 0 };
+    let mut restorer =
+        Restorer { registry, machine: String::new(), instance: None, names: BTreeSet::new(), records: 0 };
     let mut buffer = Vec::new();
     loop {
         let record = read_record(source, &mut buffer)?;
@@ -141,7 +144,8 @@ fn read_record(source: &mut dyn Read, buffer: &mut Vec<u8>) -> io::Result<Record
 ///
 /// Returns `None` if `last_bytes` is not the end of a registry snapshot.
 pub fn snapshot_totals(last_bytes: &[u8]) -> Option<(u64, u64)> {
-    let end = last_bytes.last_chunk::<{ 4 + END_BYTES as usize }>()?.strip_prefix(&END_BYTES.to_le_bytes())?;
+    let end =
+        last_bytes.last_chunk::<{ 4 + END_BYTES as usize }>()?.strip_prefix(&END_BYTES.to_le_bytes())?;
     let RecordKind::End(end) = decode::<RecordProto>(end).ok()?.kind? else { return None };
     Some((end.definitions, end.instances))
 }
@@ -205,7 +209,8 @@ impl Restorer {
     }
 
     fn add_definition(&mut self, json: &str) -> Result<(), DecodeError> {
-        let definition = Definition::from_canonical_json(json).map_err(|error| DecodeError::new(error.detail))?;
+        let definition =
+            Definition::from_canonical_json(json).map_err(|error| DecodeError::new(error.detail))?;
         let machine = self.registry.machines.get(definition.name());
         // The built-in machine is already there. Replacing a version would invalidate the instances that were checked against it.
         match machine.and_then(|machine| machine.versions.get(&definition.version())) {
@@ -217,9 +222,11 @@ impl Restorer {
 
     fn finish_instance(&mut self) -> Result<(), DecodeError> {
         let Some((id, instance)) = self.instance.take() else { return Ok(()) };
-        let instance = instance.restore().ok_or_else(|| DecodeError::new("instance does not match its history"))?;
+        let instance =
+            instance.restore().ok_or_else(|| DecodeError::new("instance does not match its history"))?;
         let definition = Arc::clone(self.machine()?.definition_of(&instance));
-        let is_new = check_id(&id).is_ok() && self.registry.restore_instance(&definition, id.into(), Arc::new(instance));
+        let is_new = check_id(&id).is_ok()
+            && self.registry.restore_instance(&definition, id.into(), Arc::new(instance));
         ensure(is_new, "invalid or duplicate instance id")
     }
 }

@@ -11,7 +11,9 @@ use quorate_replica::state_machine::DecodeError;
 
 use crate::command::signed::SignedRecord;
 use crate::store::feed::{EventKind, FeedEvent};
-use crate::store::instance::{Cause, Instance, RecordMeta, RejectionRecord, RequestDetails, TransitionRecord};
+use crate::store::instance::{
+    Cause, Instance, RecordMeta, RejectionRecord, RequestDetails, TransitionRecord,
+};
 use crate::store::machine::Machine;
 use crate::wire::command::{SignedProto, TriggerKind};
 use crate::wire::tables::{PlaceProto, PrincipalProto, WebhookProto};
@@ -214,7 +216,6 @@ pub(super) struct FeedEventProto {
     meta: Option<MetaProto>,
 }
 
-
 const EVENT_KINDS: [EventKind; 7] = {
     use EventKind::{Committed, Created, Defined, Deleted, Forced, Migrated, TimedOut};
     [Created, Committed, TimedOut, Forced, Migrated, Deleted, Defined]
@@ -371,7 +372,8 @@ impl RejectionProto {
 
 impl From<&RecordMeta> for MetaProto {
     fn from(meta: &RecordMeta) -> MetaProto {
-        let RequestDetails { actor, request_id, data, signed } = meta.details.as_deref().cloned().unwrap_or_default();
+        let RequestDetails { actor, request_id, data, signed } =
+            meta.details.as_deref().cloned().unwrap_or_default();
         MetaProto {
             time_ms: meta.time_ms,
             index: meta.index,

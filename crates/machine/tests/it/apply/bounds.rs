@@ -94,11 +94,7 @@ fn a_context_has_a_limited_size() {
     let add = format!("propose notes/1 add data={data}");
     let added = (0..10).take_while(|_| driver.line(&add).starts_with("Open")).count();
     assert_eq!(added, 4);
-    assert!(
-        driver
-            .line(&add)
-            .starts_with("invariant_violated: invalid assignment: ctx.all exceeds")
-    );
+    assert!(driver.line(&add).starts_with("invariant_violated: invalid assignment: ctx.all exceeds"));
 }
 
 /// A new version of a machine limits the number of instances in a state. Instances of the old version, which had no limit, also count towards the new limit.

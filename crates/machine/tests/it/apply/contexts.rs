@@ -57,10 +57,7 @@ fn an_order_is_paid_packed_and_shipped() {
         (r#"propose order/1 >Paid data={"amount":31}"#, "New -pay-> Paid r2"),
         ("propose order/1 pack", "Paid -pack-> Packing r3"),
         ("propose order/1 ship", "Packing -ship-> Shipped r4"),
-        (
-            "propose order/1 cancel",
-            "final: state \"Shipped\" is final and accepts no events [Shipped r4]",
-        ),
+        ("propose order/1 cancel", "final: state \"Shipped\" is final and accepts no events [Shipped r4]"),
     ] {
         assert_eq!(driver.line(line), expected);
     }
@@ -186,7 +183,12 @@ fn a_worker_takes_the_oldest_instance_for_which_its_event_is_possible() {
             Some("ctx.amuont > 1"),
             "payload_invalid: invalid `where` expression: unknown context field \"amuont\" at position 5; did you mean \"amount\"?",
         ),
-        ("Paid", "pack", Some("1"), "payload_invalid: invalid `where` expression: expected a boolean, found an integer at position 1"),
+        (
+            "Paid",
+            "pack",
+            Some("1"),
+            "payload_invalid: invalid `where` expression: expected a boolean, found an integer at position 1",
+        ),
     ] {
         assert_eq!(take(&mut driver, state, event, condition), expected);
     }
@@ -228,7 +230,10 @@ fn instances_are_deleted_when_final_forced_or_expired() {
         "conflict: cannot delete the instance: state \"New\" is not final [New r1]"
     );
     assert_eq!(delete(&mut driver, "1", true), "deleted 1 New r1");
-    assert_eq!(delete(&mut driver, "1", true), "instance_not_found: instance \"1\" not found in machine \"order\"");
+    assert_eq!(
+        delete(&mut driver, "1", true),
+        "instance_not_found: instance \"1\" not found in machine \"order\""
+    );
     create(&mut driver, "1", r#"{"customer":"c1"}"#);
     driver.line("propose order/1 cancel");
     assert_eq!(delete(&mut driver, "1", false), "deleted 1 Cancelled r2");

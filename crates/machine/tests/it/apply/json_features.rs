@@ -39,14 +39,18 @@ fn magic_keys_are_refused() {
             assert!(error.starts_with("data: reserved key \"$serde_json::private::"), "{error}");
         }
     }
-    assert_eq!((driver.registry.instances(), driver.registry.instance("order", "1").unwrap().revision), (1, 1));
+    assert_eq!(
+        (driver.registry.instances(), driver.registry.instance("order", "1").unwrap().revision),
+        (1, 1)
+    );
 }
 
 /// With `arbitrary_precision`, a `Value` accepts `1e999` and reads `-0` as an integer. Without it, it does neither.
 #[test]
 fn numbers_have_one_meaning() {
     let mut driver = driver();
-    let mut amount = |number: &str| create(&mut driver, number, &format!(r#"{{"customer":"c","amount":{number}}}"#));
+    let mut amount =
+        |number: &str| create(&mut driver, number, &format!(r#"{{"customer":"c","amount":{number}}}"#));
     assert!(amount("1e999").starts_with("payload_invalid: invalid command"));
     assert!(amount("-0").starts_with("created"));
     for number in ["1.0", "1e2", "9223372036854775808"] {
@@ -63,7 +67,8 @@ fn key_order_has_no_effect() {
 
     create(&mut driver, "1", r#"{"customer":"c1","amount":3}"#);
     let (machine, state, event) = ("order".into(), "New".into(), "cancel".into());
-    let take = quorate_machine::TakeCommand { machine, state, event, condition: None, data: None, roles: None };
+    let take =
+        quorate_machine::TakeCommand { machine, state, event, condition: None, data: None, roles: None };
     let reply = crate::support::summary(&driver.apply(&Command::Take(take)));
     assert!(reply.ends_with(r#"{"amount":3,"attempts":0,"customer":"c1"}"#), "{reply}");
 }

@@ -55,7 +55,10 @@ fn instances_of_older_versions_move_to_the_newest_one() {
     let rows = driver.registry.migration("order", 0).unwrap().rows;
     let summary: Vec<_> = rows.iter().map(|row| (&*row.state, row.instances, row.to.as_deref())).collect();
     assert_eq!(summary, [("Cancelled", 1, None), ("New", 2, None)]);
-    assert_eq!(rows[0].error.as_deref(), Some("version 2 adds the field \"cents\" without a default or an assignment"));
+    assert_eq!(
+        rows[0].error.as_deref(),
+        Some("version 2 adds the field \"cents\" without a default or an assignment")
+    );
     assert_eq!(
         migrate(&mut driver),
         "0 in version 2, 3 not; 1: cannot migrate: ctx.cents is required and must be an integer"

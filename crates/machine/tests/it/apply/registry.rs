@@ -297,7 +297,17 @@ fn replies_contain_no_message_text() {
         let (mut bytes, words) = (Vec::new(), summary(&reply));
         reply.encode(&mut bytes);
         let text = String::from_utf8_lossy(&bytes);
-        for word in ["no ", "not ", "did you", "expected", "handle", "already_exists", "validate", "unknown", "allowed"] {
+        for word in [
+            "no ",
+            "not ",
+            "did you",
+            "expected",
+            "handle",
+            "already_exists",
+            "validate",
+            "unknown",
+            "allowed",
+        ] {
             assert!(!text.contains(word), "{line}: {text:?} holds {word:?} of {words:?}");
         }
     }

@@ -150,7 +150,10 @@ fn a_dropped_or_repeated_record_is_refused() {
         let dropped = [&bytes[..start], &bytes[end..]].concat();
         assert!(Registry::new().restore(&mut &dropped[..]).is_err(), "dropped at {start}");
         let repeated = [&bytes[..end], &bytes[start..]].concat();
-        assert!(end == bytes.len() || Registry::new().restore(&mut &repeated[..]).is_err(), "repeated at {start}");
+        assert!(
+            end == bytes.len() || Registry::new().restore(&mut &repeated[..]).is_err(),
+            "repeated at {start}"
+        );
         start = end;
     }
 }

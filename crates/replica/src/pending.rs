@@ -27,7 +27,7 @@ impl Origin {
 #[derive(Debug)]
 pub(crate) struct PendingRequests<T> {
     /// Sorted by request number. A request that completes before an older one leaves `None`; the first slot is never `None`.
-    slots: VecDeque<(u64, Option<Pending<T>>)>,
+    slots: VecDeque<(u64, Option<PendingRequest<T>>)>,
     /// The number of occupied slots.
     len: usize,
     /// The send schedule, as (tick, request number).
@@ -38,7 +38,7 @@ pub(crate) struct PendingRequests<T> {
 
 /// A request that is owed exactly one response.
 #[derive(Debug)]
-pub(crate) struct Pending<T> {
+pub(crate) struct PendingRequest<T> {
     pub(crate) origin: Origin,
     pub(crate) request: T,
     /// The tick at which the request was or will be sent to the leader.
@@ -58,11 +58,11 @@ impl<T> PendingRequests<T> {
         self.len
     }
 
-    pub(crate) fn get_mut(&mut self, number: u64) -> Option<&mut Pending<T>> {
+    pub(crate) fn get_mut(&mut self, number: u64) -> Option<&mut PendingRequest<T>> {
         self.slot(number)?.as_mut()
     }
 
-    fn slot(&mut self, number: u64) -> Option<&mut Option<Pending<T>>> {
+    fn slot(&mut self, number: u64) -> Option<&mut Option<PendingRequest<T>>> {
         // Request numbers are often consecutive, so try the offset from the first number before the binary search.
         let guess = usize::try_from(number.checked_sub(self.slots.front()?.0)?).ok();
         let guess = guess.filter(|at| self.slots.get(*at).is_some_and(|slot| slot.0 == number));
@@ -73,7 +73,7 @@ impl<T> PendingRequests<T> {
     /// Adds a request, to be sent at tick `due`.
     pub(crate) fn insert(&mut self, number: u64, origin: Origin, request: T, due: u64, deadline: u64) {
         assert!(self.slots.back().is_none_or(|last| last.0 < number), "request numbers increase");
-        self.slots.push_back((number, Some(Pending { origin, request, due, deadline })));
+        self.slots.push_back((number, Some(PendingRequest { origin, request, due, deadline })));
         self.len += 1;
         self.due.insert((due, number));
         self.expiry = self.expiry.min(deadline);
@@ -81,7 +81,7 @@ impl<T> PendingRequests<T> {
 
     /// Removes a request. Returns `None` if it has already completed.
     #[must_use = "a removed request is owed a response"]
-    pub(crate) fn remove(&mut self, number: u64) -> Option<Pending<T>> {
+    pub(crate) fn remove(&mut self, number: u64) -> Option<PendingRequest<T>> {
         let caller = self.slot(number)?.take()?;
         self.len -= 1;
         self.slots.drain(..self.slots.iter().take_while(|slot| slot.1.is_none()).count());
@@ -121,7 +121,7 @@ impl<T> PendingRequests<T> {
     }
 
     /// Returns the numbers of the matching requests in ascending order.
-    pub(crate) fn all(&self, is_wanted: impl Fn(&Pending<T>) -> bool) -> Vec<u64> {
+    pub(crate) fn all(&self, is_wanted: impl Fn(&PendingRequest<T>) -> bool) -> Vec<u64> {
         let wanted = self.slots.iter().filter(|(_, caller)| caller.as_ref().is_some_and(&is_wanted));
         wanted.map(|(number, _)| *number).collect()
     }

@@ -20,7 +20,7 @@ use quorate_raft::types::NodeId;
 
 use crate::effect::Effect;
 use crate::input::Ticket;
-use crate::pending::{Origin, Pending};
+use crate::pending::{Origin, PendingRequest};
 use crate::replica::Replica;
 use crate::wire::{ForwardResponse, PeerMessage};
 
@@ -102,7 +102,7 @@ impl Replica {
     /// On losing leadership, sends queued requests back to the peers they came from.
     pub(crate) fn redirect_admin_requests(&mut self) {
         let is_unstarted =
-            |caller: &Pending<AdminCall>| caller.origin.is_peer() && caller.request.is_unsent();
+            |caller: &PendingRequest<AdminCall>| caller.origin.is_peer() && caller.request.is_unsent();
         for number in self.admin_requests.all(is_unstarted) {
             self.requeue_admin_request(number, AdminStage::Queued);
         }
@@ -149,7 +149,7 @@ impl Replica {
     /// Completes leadership transfers once the new leader is known.
     pub(crate) fn complete_transfers(&mut self) {
         let (term, leader) = (self.raft.term(), self.raft.leader());
-        let is_complete = |caller: &Pending<AdminCall>| matches!(caller.request.stage, AdminStage::SteppedDown(from) if from < term);
+        let is_complete = |caller: &PendingRequest<AdminCall>| matches!(caller.request.stage, AdminStage::SteppedDown(from) if from < term);
         let Some(leader) = leader else { return };
         for number in self.admin_requests.all(is_complete) {
             self.complete_admin_request(number, Ok(Some(leader)));

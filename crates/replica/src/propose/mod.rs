@@ -14,8 +14,8 @@ use quorate_raft::types::{EntryId, Index, NodeId};
 use crate::effect::{Effect, ProposalResponse, ProposeResult, Waiter};
 use crate::error::ProposeError;
 use crate::input::Ticket;
-use crate::pending::{Origin, Pending};
-use crate::propose::pending::{Command, PendingProposal, Stage};
+use crate::pending::{Origin, PendingRequest};
+use crate::propose::pending::{PendingProposal, ProposalCommand, Stage};
 use crate::replica::Replica;
 use crate::request::{CommandEnvelope, CommandKind};
 use crate::trace::leader::CommittedTrace;
@@ -40,9 +40,9 @@ impl Replica {
         let bytes = command.body.len();
         let command = if command.request_id.is_some() {
             let bytes = command.encode_in(&mut self.proposals.block).expect("its limits were checked");
-            Command::Encoded { bytes, own: None }
+            ProposalCommand::Encoded { bytes, own: None }
         } else {
-            Command::AwaitingId(command)
+            ProposalCommand::AwaitingId(command)
         };
         self.admit(Origin::Local(ticket), command, bytes, explain, timeout);
     }
@@ -76,7 +76,7 @@ impl Replica {
     }
 
     /// Queues a proposal to be sent in this turn.
-    fn admit(&mut self, origin: Origin, command: Command, bytes: usize, explain: bool, timeout: u64) {
+    fn admit(&mut self, origin: Origin, command: ProposalCommand, bytes: usize, explain: bool, timeout: u64) {
         let (number, now_us) = (self.next_number(), self.now.monotonic_us);
         let mut trace = None;
         if explain && self.traced.len() < self.config.max_traces_len {
@@ -122,7 +122,7 @@ impl Replica {
                 self.respond(peer, ticket, ForwardResponse::Overloaded);
             } else {
                 let bytes = command.len();
-                let command = Command::Encoded { bytes: command, own: None };
+                let command = ProposalCommand::Encoded { bytes: command, own: None };
                 // The forwarding peer enforces the timeout.
                 self.admit(Origin::Peer(peer, ticket), command, bytes, explain, u64::MAX);
             }
@@ -174,7 +174,7 @@ impl Replica {
         if !removed && !self.raft.is_paused() {
             return;
         }
-        let is_rejected = |caller: &Pending<PendingProposal>| {
+        let is_rejected = |caller: &PendingRequest<PendingProposal>| {
             matches!(caller.origin, Origin::Local(_)) && (removed || !caller.request.sent)
         };
         for number in self.proposals.requests.all(is_rejected) {
@@ -192,7 +192,7 @@ impl Replica {
     fn open_session(&mut self) {
         if let Some(command) = self.proposals.session.open() {
             let bytes = command.encode().expect("an envelope without a body is within all limits");
-            let command = Command::Encoded { bytes, own: Some((self.proposals.session.id, 0)) };
+            let command = ProposalCommand::Encoded { bytes, own: Some((self.proposals.session.id, 0)) };
             self.admit(Origin::Node, command, 0, false, self.config.proposal_timeout_ticks);
         }
     }
@@ -208,7 +208,7 @@ impl Replica {
 
     /// Resends forwarded and rejected proposals to the current leader.
     pub(crate) fn send_to_new_leader(&mut self) {
-        let is_elsewhere = |caller: &Pending<PendingProposal>| {
+        let is_elsewhere = |caller: &PendingRequest<PendingProposal>| {
             matches!(caller.request.stage, Stage::Forwarded(_) | Stage::Rejected)
         };
         for number in self.proposals.requests.all(is_elsewhere) {
@@ -218,7 +218,7 @@ impl Replica {
 
     /// On losing leadership, tells peers to retry their uncommitted proposals elsewhere. Local proposals keep waiting: the log will show whether they commit.
     pub(crate) fn redirect_forwarded(&mut self) {
-        let is_lost = |caller: &Pending<PendingProposal>| {
+        let is_lost = |caller: &PendingRequest<PendingProposal>| {
             caller.origin.is_peer() && !matches!(caller.request.stage, Stage::Dispatched(_))
         };
         for number in self.proposals.requests.all(is_lost) {
@@ -348,7 +348,7 @@ impl Replica {
             return None;
         }
         let index = entry.index;
-        if let (Some(trace), Command::Encoded { bytes, .. }) =
+        if let (Some(trace), ProposalCommand::Encoded { bytes, .. }) =
             (&caller.request.trace, &caller.request.command)
             && self.committed_traces.len() < self.config.max_traces_len
         {
@@ -383,12 +383,11 @@ impl Replica {
 
     /// Completes a proposal. `steps` is the leader's part of the trace.
     pub(crate) fn complete(&mut self, number: u64, mut outcome: ProposeResult, steps: Option<Vec<Step>>) {
-        let Some(Pending { origin, request: proposal, .. }) = self.proposals.remove(number) else {
+        let Some(PendingRequest { origin, request: proposal, .. }) = self.proposals.remove(number) else {
             return;
         };
         let session = self.proposals.session.id;
-        let is_own =
-            matches!(proposal.command, Command::Encoded { own: Some((own, _)), .. } if own == session);
+        let is_own = matches!(proposal.command, ProposalCommand::Encoded { own: Some((own, _)), .. } if own == session);
         let ticket = match origin {
             Origin::Local(ticket) => ticket,
             Origin::Node => {

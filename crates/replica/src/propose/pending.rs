@@ -6,7 +6,7 @@ use bytes::{Bytes, BytesMut};
 use quorate_raft::types::{EntryId, NodeId};
 
 use crate::input::Ticket;
-use crate::pending::{Origin, Pending, PendingRequests};
+use crate::pending::{Origin, PendingRequest, PendingRequests};
 use crate::request::{CommandEnvelope, RequestId};
 use crate::session::node_session::NodeSession;
 use crate::trace::Trace;
@@ -28,7 +28,7 @@ pub(crate) struct Proposals {
 
 #[derive(Debug)]
 pub(crate) struct PendingProposal {
-    pub(crate) command: Command,
+    pub(crate) command: ProposalCommand,
     /// The size of the body or, for a forwarded proposal, of the whole envelope.
     pub(crate) bytes: usize,
     pub(crate) stage: Stage,
@@ -45,7 +45,7 @@ pub(crate) struct PendingProposal {
 }
 
 #[derive(Debug)]
-pub(crate) enum Command {
+pub(crate) enum ProposalCommand {
     /// Waiting for an id from the node's own session.
     AwaitingId(CommandEnvelope),
     /// Every attempt sends these same bytes.
@@ -96,7 +96,7 @@ impl Proposals {
 
     /// Removes a proposal. Returns `None` if it has already completed.
     #[must_use = "a removed proposal is owed a response"]
-    pub(crate) fn remove(&mut self, number: u64) -> Option<Pending<PendingProposal>> {
+    pub(crate) fn remove(&mut self, number: u64) -> Option<PendingRequest<PendingProposal>> {
         let caller = self.requests.remove(number)?;
         match caller.origin {
             Origin::Peer(peer, ticket) => {
@@ -104,7 +104,7 @@ impl Proposals {
             }
             Origin::Local(_) | Origin::Node => self.bytes -= caller.request.bytes,
         }
-        if let Command::Encoded { own: Some((session, sequence)), .. } = &caller.request.command {
+        if let ProposalCommand::Encoded { own: Some((session, sequence)), .. } = &caller.request.command {
             self.session.on_completed(*session, *sequence);
         }
         Some(caller)
@@ -114,8 +114,8 @@ impl Proposals {
     pub(crate) fn encoded(&mut self, number: u64) -> Option<(&mut PendingProposal, Bytes)> {
         let proposal = &mut self.requests.get_mut(number).expect("only pending proposals are sent").request;
         let bytes = match &mut proposal.command {
-            Command::Encoded { bytes, .. } => bytes.clone(),
-            Command::AwaitingId(envelope) => {
+            ProposalCommand::Encoded { bytes, .. } => bytes.clone(),
+            ProposalCommand::AwaitingId(envelope) => {
                 let Some((session, sequence, acknowledged)) = self.session.next_request() else {
                     self.awaiting_id.push(number);
                     return None;
@@ -123,7 +123,8 @@ impl Proposals {
                 envelope.request_id = Some(RequestId::Session { session, sequence, acknowledged });
                 envelope.node_session = true;
                 let bytes = envelope.encode_in(&mut self.block).expect("its limits were checked");
-                proposal.command = Command::Encoded { bytes: bytes.clone(), own: Some((session, sequence)) };
+                proposal.command =
+                    ProposalCommand::Encoded { bytes: bytes.clone(), own: Some((session, sequence)) };
                 bytes
             }
         };

@@ -17,7 +17,7 @@ pub(crate) struct Reads {
     /// The earliest tick for the next request after a rejection. A leader change resets it.
     pub(crate) not_before: u64,
     /// Requests in flight by number. `resend_at` never decreases with the number.
-    requests: BTreeMap<u64, ReadRequest>,
+    requests: BTreeMap<u64, ReadIndexRequest>,
     /// Local reads with a read index. They wait for the applier.
     confirmed: BTreeMap<Index, Vec<Read>>,
     /// The number of pending reads: `[local, from peers]`.
@@ -37,7 +37,7 @@ pub(crate) struct Read {
 
 /// One read request, for all reads of a turn.
 #[derive(Debug)]
-struct ReadRequest {
+struct ReadIndexRequest {
     /// The leader that was asked for the read index. It may be this node.
     leader: NodeId,
     /// When to resend the request.
@@ -76,7 +76,7 @@ impl Reads {
         );
         let reads = std::mem::take(&mut self.waiting);
         assert!(!reads.is_empty(), "a read request is sent for at least one read");
-        self.requests.insert(number, ReadRequest { leader, resend_at, reads });
+        self.requests.insert(number, ReadIndexRequest { leader, resend_at, reads });
     }
 
     /// Completes a request. With a read index and time in `confirmed`, its local reads wait for the applier; with `None`, for a new request.
@@ -106,7 +106,7 @@ impl Reads {
 
     /// Returns the requests that are due to be resent at `tick`.
     pub(crate) fn stale(&self, tick: u64) -> Vec<u64> {
-        let due = |(_, request): &(&u64, &ReadRequest)| request.resend_at <= tick;
+        let due = |(_, request): &(&u64, &ReadIndexRequest)| request.resend_at <= tick;
         self.requests.iter().take_while(due).map(|(number, _)| *number).collect()
     }
 

@@ -12,7 +12,7 @@ use crate::request::{CommandEnvelope, CommandKind, RequestId};
 #[derive(Debug)]
 pub(crate) struct NodeSession {
     pub(crate) id: u128,
-    state: State,
+    state: SessionState,
     /// All lower sequences have completed.
     lowest: u64,
     /// Whether each sequence from `lowest` on has completed. The first element is always false.
@@ -20,7 +20,7 @@ pub(crate) struct NodeSession {
 }
 
 #[derive(Copy, Clone, PartialEq, Eq, Debug)]
-enum State {
+enum SessionState {
     Closed,
     /// `OpenSession` is in flight.
     Opening,
@@ -29,15 +29,15 @@ enum State {
 
 impl NodeSession {
     pub(crate) fn new(id: u128) -> NodeSession {
-        NodeSession { id, state: State::Closed, lowest: 1, completed: VecDeque::new() }
+        NodeSession { id, state: SessionState::Closed, lowest: 1, completed: VecDeque::new() }
     }
 
     /// Returns the command that opens the session, or `None` if the session is already open or being opened.
     pub(crate) fn open(&mut self) -> Option<CommandEnvelope> {
-        if self.state != State::Closed {
+        if self.state != SessionState::Closed {
             return None;
         }
-        self.state = State::Opening;
+        self.state = SessionState::Opening;
         Some(CommandEnvelope {
             kind: CommandKind::OpenSession,
             request_id: Some(RequestId::Session { session: self.id, sequence: 0, acknowledged: 0 }),
@@ -48,8 +48,8 @@ impl NodeSession {
 
     /// Handles the outcome of `OpenSession`. If the id belongs to an expired session, switches to a new one.
     pub(crate) fn on_opened(&mut self, outcome: &ProposeResult) {
-        assert!(self.state == State::Opening, "a session is opened once at a time");
-        self.state = if outcome.is_ok() { State::Open } else { State::Closed };
+        assert!(self.state == SessionState::Opening, "a session is opened once at a time");
+        self.state = if outcome.is_ok() { SessionState::Open } else { SessionState::Closed };
         if *outcome == Err(ProposeError::RequestIdExpired) {
             self.replace();
         }
@@ -61,7 +61,7 @@ impl NodeSession {
             // One stuck request blocks the acknowledgement of all later replies. Switch sessions before the cluster starts evicting them.
             self.replace();
         }
-        if self.state != State::Open {
+        if self.state != SessionState::Open {
             return None;
         }
         let sequence = self.lowest + self.completed.len() as u64;

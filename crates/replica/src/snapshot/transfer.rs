@@ -13,13 +13,13 @@ use crate::config::ReplicaConfig;
 /// The snapshot that this node fetches. There is at most one.
 #[derive(Debug, Default)]
 pub(crate) struct SnapshotFetcher {
-    pub(crate) fetch: Option<Fetch>,
+    pub(crate) fetch: Option<SnapshotFetch>,
     /// The disk was full, so this node starts no snapshot transfer before this tick.
     pub(crate) not_before: u64,
 }
 
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub(crate) struct Fetch {
+pub(crate) struct SnapshotFetch {
     /// The node from which the snapshot is fetched.
     pub(crate) source: NodeId,
     /// The last entry of the snapshot.
@@ -48,7 +48,7 @@ impl SnapshotFetcher {
         if self.fetch.is_some() || tick < self.not_before {
             return false;
         }
-        let fetch = Fetch {
+        let fetch = SnapshotFetch {
             source,
             last,
             known: None,
@@ -114,8 +114,8 @@ impl SnapshotFetcher {
         next: u64,
         chunks: u64,
         tick: u64,
-    ) -> Option<&mut Fetch> {
-        let is_this = |fetch: &&mut Fetch| {
+    ) -> Option<&mut SnapshotFetch> {
+        let is_this = |fetch: &&mut SnapshotFetch| {
             !fetch.complete && fetch.last == name.last && fetch.known.is_none_or(|(known, _)| known == name)
         };
         let fetch = self.fetch.as_mut().filter(is_this)?;

@@ -7,7 +7,7 @@ use rand_xoshiro::rand_core::{Rng as _, SeedableRng as _};
 
 /// The exponential backoff between the connection attempts of one link.
 #[derive(Debug)]
-pub(crate) struct Backoff {
+pub(crate) struct ReconnectBackoff {
     initial_ms: u64,
     max_ms: u64,
     failures: u32,
@@ -18,12 +18,12 @@ pub(crate) struct Backoff {
     credit: Duration,
 }
 
-impl Backoff {
+impl ReconnectBackoff {
     /// The first delay is up to `initial_ms`; the bound then doubles, up to `max_ms`.
-    pub(crate) fn new(initial_ms: u64, max_ms: u64, seed: u128) -> Backoff {
+    pub(crate) fn new(initial_ms: u64, max_ms: u64, seed: u128) -> ReconnectBackoff {
         let folded = (seed ^ (seed >> 64)) & u128::from(u64::MAX);
         let rng = SplitMix64::seed_from_u64(u64::try_from(folded).expect("masked to 64 bits"));
-        Backoff { initial_ms, max_ms, failures: 0, rng, quick_ms: &[], credit: MAX_CREDIT }
+        ReconnectBackoff { initial_ms, max_ms, failures: 0, rng, quick_ms: &[], credit: MAX_CREDIT }
     }
 
     /// Counts a failed connection attempt, and returns the time to wait before the next attempt.
@@ -60,11 +60,11 @@ const MAX_CREDIT: Duration = Duration::from_secs(2);
 mod tests {
     use std::time::Duration;
 
-    use super::{Backoff, QUICK_MS};
+    use super::{QUICK_MS, ReconnectBackoff};
 
     #[test]
     fn a_lost_connection_is_retried_at_once_unless_the_peer_keeps_closing_it() {
-        let mut backoff = Backoff::new(50, 1_000, 42);
+        let mut backoff = ReconnectBackoff::new(50, 1_000, 42);
         let mut wait_after = |lasted_ms| {
             backoff.on_connection_lost(Duration::from_millis(lasted_ms));
             backoff.next_wait()
@@ -78,7 +78,7 @@ mod tests {
 
     #[test]
     fn waits_grow_to_the_limit_with_full_jitter() {
-        let mut backoff = Backoff::new(10, 1_000, 42);
+        let mut backoff = ReconnectBackoff::new(10, 1_000, 42);
         let mut largest = 0;
         for round in 0..200u32 {
             let bound = (10u64 << round.min(7)).min(1_000);
@@ -95,7 +95,7 @@ mod tests {
     #[test]
     fn seeds_spread_the_waits() {
         let waits = |seed| {
-            let mut backoff = Backoff::new(1_000, 1_000, seed);
+            let mut backoff = ReconnectBackoff::new(1_000, 1_000, seed);
             (0..8).map(|_| backoff.next_wait()).collect::<Vec<_>>()
         };
         assert_eq!(waits(7), waits(7));

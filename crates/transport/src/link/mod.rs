@@ -31,7 +31,7 @@ use crate::handshake::endpoint::{
     Direction, Endpoint, certificate_invalidated, check_certificate, check_peer,
 };
 use crate::handshake::message::{HandshakeAck, HandshakeResponse, Hello, Lane, read_message};
-use crate::link::backoff::Backoff;
+use crate::link::backoff::ReconnectBackoff;
 use crate::link::crash_detector::CrashDetector;
 use crate::socket;
 use crate::task::{self, Task};
@@ -142,7 +142,7 @@ impl Link {
         });
         // Seed the backoff with this node's random incarnation, so that nodes that lost the same peer do not reconnect at the same moments.
         let seed = endpoint.identity.incarnation ^ u128::from(peer.get());
-        let backoff = Backoff::new(config.initial_backoff_ms, config.max_backoff_ms, seed);
+        let backoff = ReconnectBackoff::new(config.initial_backoff_ms, config.max_backoff_ms, seed);
         let node = endpoint.identity.node;
         let worker =
             Worker { endpoint, shared: shared.clone(), waiting, stop, backoff, out: BytesMut::new() };
@@ -239,7 +239,7 @@ struct Worker {
     shared: Arc<LinkState>,
     waiting: mpsc::Receiver<Frame>,
     stop: CancellationToken,
-    backoff: Backoff,
+    backoff: ReconnectBackoff,
     /// Encoded frames for the next write.
     out: BytesMut,
 }

@@ -169,7 +169,7 @@ struct ListenerState {
     endpoint: Arc<Endpoint>,
     address: SocketAddr,
     stop: CancellationToken,
-    state: Mutex<Connections>,
+    state: Mutex<ConnectionTable>,
     budgets: InboundBudgets,
     counts: InboundCounts,
 }
@@ -186,7 +186,7 @@ struct InboundBudgets {
 
 /// An accepted connection.
 #[derive(Debug)]
-struct Connection {
+struct InboundConnection {
     number: u64,
     /// Cancelling this token closes the connection.
     end: CancellationToken,
@@ -197,9 +197,9 @@ struct Connection {
 
 /// The open connections.
 #[derive(Debug, Default)]
-struct Connections {
+struct ConnectionTable {
     /// The accepted connections: at most one for each combination of peer and lane (messages or bulk transfers).
-    connections: BTreeMap<(NodeId, Lane), Connection>,
+    connections: BTreeMap<(NodeId, Lane), InboundConnection>,
     /// The running handshakes by number, each with a token that ends it. Invariant: at most `max_handshakes`.
     handshakes: BTreeMap<u64, CancellationToken>,
     /// A counter that numbers the incoming connections. It holds the last number that was assigned.
@@ -215,7 +215,7 @@ struct LoggedFailure {
     at: Instant,
 }
 
-impl Connections {
+impl ConnectionTable {
     /// Whether a failed handshake is logged as a warning: once for each new reason, and at most once a second. Without
     /// this limit any host that can reach the port could fill the disk with log lines.
     fn should_warn(&mut self, reason: &str, now: Instant) -> bool {
@@ -228,7 +228,7 @@ impl Connections {
     }
 
     /// Closes the oldest connection that matches `counted`, if more than `max_len` connections match.
-    fn close_oldest(&mut self, max_len: usize, counted: impl Fn(&Connection) -> bool) {
+    fn close_oldest(&mut self, max_len: usize, counted: impl Fn(&InboundConnection) -> bool) {
         let all = || self.connections.iter().filter(|(_, connection)| counted(connection));
         if all().count() > max_len
             && let Some(place) =
@@ -331,7 +331,7 @@ where
         let is_member = (shared.endpoint.is_member)(peer);
         let (end, ended) = (CancellationToken::new(), CancellationToken::new());
         let _ended = ended.clone().drop_guard();
-        let connection = Connection { number, end: end.clone(), ended, is_member };
+        let connection = InboundConnection { number, end: end.clone(), ended, is_member };
         let Ok(older) = shared.register(peer, lane, connection) else { return };
         let since = Instant::now();
         // Log only connections that last: a peer that rejects this node reconnects twice a second.
@@ -557,7 +557,7 @@ impl ListenerState {
         &self,
         peer: NodeId,
         lane: Lane,
-        connection: Connection,
+        connection: InboundConnection,
     ) -> Result<Option<CancellationToken>, LinkError> {
         let mut state = self.state.lock().unwrap_or_else(PoisonError::into_inner);
         if state.connections.get(&(peer, lane)).is_some_and(|current| current.number > connection.number) {
@@ -611,7 +611,7 @@ mod tests {
 
     use bytes::Bytes;
 
-    use super::{Connections, MESSAGE_BYTES, inbox_bytes};
+    use super::{ConnectionTable, MESSAGE_BYTES, inbox_bytes};
     use crate::frame::Frame;
 
     /// Regression test: the inbox's memory budget counted only the bytes of each frame, not the memory of the decoded message. So a budget of 32 MiB
@@ -625,7 +625,7 @@ mod tests {
     /// Regression test: each handshake that failed for a new reason caused a warning, without a rate limit.
     #[test]
     fn failed_handshakes_do_not_fill_the_log() {
-        let (mut state, begin) = (Connections::default(), Instant::now());
+        let (mut state, begin) = (ConnectionTable::default(), Instant::now());
         let mut warns =
             |reason: &str, after_ms| state.should_warn(reason, begin + Duration::from_millis(after_ms));
         assert!(warns("wrong cluster", 0));

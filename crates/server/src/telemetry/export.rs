@@ -49,6 +49,13 @@ impl Export {
             .or_else(|| variable("OTEL_EXPORTER_OTLP_ENDPOINT").as_deref().map(traces_url));
         let Some(url) = url else { return Ok(None) };
 
+        // The exporter would fall back to HTTP, and then fail obscurely against a gRPC port.
+        if let Some((name, protocol)) = exporter_variable("PROTOCOL").filter(|(_, p)| p != "http/protobuf") {
+            return Err(format!(
+                "{name}={protocol} is not supported; use http/protobuf, usually on port 4318"
+            )
+            .into());
+        }
         // reqwest's blocking client must not be built on an async runtime's thread.
         let exporter = std::thread::spawn(move || otlp_exporter(&url)).join();
         let exporter = exporter.unwrap_or_else(|panic| std::panic::resume_unwind(panic))?;
@@ -124,7 +131,7 @@ fn read_pem(suffix: &str) -> Result<Option<Vec<u8>>, BoxError> {
     Ok(Some(std::fs::read(&path).map_err(|error| format!("{name}: cannot read {path}: {error}"))?))
 }
 
-/// Counts the spans of failed exports, and logs once per outage instead of once per batch.
+/// Counts the spans of failed exports, and logs when an outage begins and ends.
 #[derive(Debug)]
 struct CountingExporter {
     exporter: opentelemetry_otlp::SpanExporter,

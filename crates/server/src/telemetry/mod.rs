@@ -33,9 +33,9 @@ pub(crate) use self::request::{ProposalContext, record_status, request_span};
 use crate::config::{ConfigError, ServerConfig};
 
 /// How long exit may be delayed by an unresponsive collector.
-const FLUSH_TIMEOUT: Duration = Duration::from_secs(1);
+const FLUSH_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// Flushes buffered spans when dropped, blocking for at most a second.
+/// Flushes buffered spans when dropped, blocking for at most five seconds.
 #[derive(Debug)]
 #[must_use = "dropping the guard stops trace export"]
 pub struct TelemetryGuard(Option<SdkTracerProvider>);
@@ -66,7 +66,10 @@ pub enum TelemetryError {
 /// See [`TelemetryError`]. An unreachable collector is not an error.
 pub fn init_telemetry(config: &ServerConfig) -> Result<TelemetryGuard, TelemetryError> {
     let (logs, log_filter) = log::layer(&config.log)?;
-    let export = export::Export::new(config).map_err(TelemetryError::Export)?;
+    // The SDK warns about invalid variables during setup, before the global subscriber exists.
+    let setup_logs = tracing_subscriber::registry().with(log::layer(&config.log)?.0);
+    let export = tracing::subscriber::with_default(setup_logs, || export::Export::new(config));
+    let export = export.map_err(TelemetryError::Export)?;
     let spans = export.as_ref().map(|export| {
         // This filter is separate from the log level, so that logging never affects traces.
         let server_spans = filter_fn(|span| span.is_span() && span.target().starts_with("quorate_server"));

@@ -70,7 +70,7 @@ async fn check_full_disk(disk: TestDisk) {
     cluster.wait_leader(1, |leader| leader != 0).unwrap();
     load.progress(SOME_WRITES).await;
     let metrics = http::get(cluster.api(0), "/metrics").unwrap();
-    assert!(metrics.contains("\nquorate_log_paused 1\n"), "{metrics}");
+    assert!(metrics.contains("\nquorate_disk_full 1\n"), "{metrics}");
     let status = cluster.cli(&["cluster", "status"]).unwrap();
     assert!(String::from_utf8_lossy(&status.stdout).contains("(disk full)"), "{status:?}");
     disk.free().unwrap();

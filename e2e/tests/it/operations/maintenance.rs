@@ -122,7 +122,7 @@ async fn assert_rejects_requests(cluster: &Cluster, removed: usize) {
     let (table, warnings) =
         (String::from_utf8_lossy(&output.stdout), String::from_utf8_lossy(&output.stderr));
     assert!(output.status.success() && table.contains("leader"), "{table}{warnings}");
-    let named = format!("{}: this node was removed from the cluster", cluster.api(removed));
+    let named = format!("{} was removed from the cluster", cluster.api(removed));
     assert!(warnings.contains(&named), "{warnings}");
 }
 

@@ -134,9 +134,7 @@ pub(crate) fn environment() -> impl Iterator<Item = (String, String)> {
 /// The failure for invalid settings.
 #[expect(clippy::needless_pass_by_value, reason = "for `map_err`")]
 pub(crate) fn invalid(error: ConfigError) -> CliError {
-    CliError::usage(error.to_string()).hint(
-        "docs/cli.md lists the sources of settings: the file, variables such as QUORATE_NODE__ID, and flags",
-    )
+    CliError::usage(error.to_string()).hint("docs/settings.md describes every setting and how to set it")
 }
 
 fn overrides(global: &GlobalArgs, args: &ServerArgs) -> Result<Vec<Override>, CliError> {

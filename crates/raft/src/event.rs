@@ -61,7 +61,7 @@ pub enum RaftEvent {
     },
     /// The leader gives up its lease because of a leadership transfer.
     LeaseReleased,
-    /// This node refused a vote or did not stand for election, because a lease promise to a leader may still forbid it.
+    /// This node refused a vote or did not campaign, because a lease promise to a leader may still forbid it.
     VoteWithheld {
         /// The candidate that did not get the vote; it may be this node itself.
         from: NodeId,

@@ -150,7 +150,8 @@ impl IdentityStore {
                 return Ok(());
             }
             let StorageIdentity { incarnation, start, rolled_back } = claimed;
-            identity.admit(peer, PeerIdentity { incarnation, start, rolled_back }, dialed)
+            let claim = PeerIdentity { incarnation, start, rolled_back };
+            if dialed { identity.admit_outbound(peer, claim) } else { identity.admit_inbound(peer, claim) }
         });
         match admitted {
             Ok(()) => Ok(()),

@@ -108,7 +108,7 @@ impl Raft {
     /// Whether the network seems to lose this leader's appends. True if all of these conditions hold:
     ///
     /// - No entry has been committed for a long time. Without this condition, a follower that returns after an outage could cause a false alarm.
-    /// - Some followers are stalled: they answer heartbeats and their disks work, but they have not acknowledged a new entry for a long time.
+    /// - Some followers are stalled: they respond to heartbeats and their disks work, but they have not acknowledged a new entry for a long time.
     /// - The next entry would reach a quorum if the stalled followers acknowledged it.
     fn loses_entries(&self, leader: &Leader) -> bool {
         let timeout = self.config.election_timeout_ticks;
@@ -157,7 +157,7 @@ impl Raft {
         })
     }
 
-    /// Chooses the best successor among the other voters that satisfy `suits`. A successor must have answered recently, hold all committed entries,
+    /// Chooses the best successor among the other voters that satisfy `suits`. A successor must have responded recently, hold all committed entries,
     /// and be able to take over now. Nodes that recently stepped down as unfit are excluded.
     fn best_successor(
         &self,

@@ -25,9 +25,9 @@ use crate::types::NodeId;
 pub(crate) struct Clocks {
     /// The latest time that the wall clocks of a quorum have reached, in milliseconds since the Unix epoch; 0 until a quorum has reported its clocks.
     pub(crate) quorum_time_ms: u64,
-    /// When the leader sent a heartbeat that a quorum has since answered, in milliseconds since the election. The responses carry the peers' wall clock readings. The leader uses this send time to compute the maximum age of those readings.
+    /// When the leader sent a heartbeat that a quorum has since acknowledged, in milliseconds since the election. The responses carry the peers' wall clock readings. The leader uses this send time to compute the maximum age of those readings.
     pub(crate) sampled_after_ms: u64,
-    /// The number and the send time of a heartbeat round. Once a quorum has answered that round, the send time is stored in `sampled_after_ms`.
+    /// The number and the send time of a heartbeat round. Once a quorum has acknowledged that round, the send time is stored in `sampled_after_ms`.
     pub(crate) timed_round: Option<(u64, u64)>,
     /// The round number of the last periodic heartbeat, and the leader's wall clock when it was sent. Used to tell whether a heartbeat response is
     /// recent enough to measure clock skew.

@@ -33,7 +33,7 @@ pub(crate) struct LeasePromises {
 pub(crate) struct Promise {
     /// The term of the leader that received the promise.
     pub(crate) term: Term,
-    /// The newest heartbeat round of the leader that this node has answered with a promise.
+    /// The newest heartbeat round of the leader that this node has responded to with a promise.
     pub(crate) round: u64,
     /// The end of the promise by this node's clock, in microseconds.
     pub(crate) until_us: u64,

@@ -247,11 +247,6 @@ impl ClusterId {
     pub fn has_token(self, token: u128) -> bool {
         self == ClusterId::new(token, u128::from_be_bytes(self.0))
     }
-
-    /// Parses a cluster id of 32 hex digits.
-    pub fn parse(text: &str) -> Option<ClusterId> {
-        text.parse().ok()
-    }
 }
 
 /// The error for a string that is not a valid [`ClusterId`].

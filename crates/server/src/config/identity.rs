@@ -53,7 +53,7 @@ impl ServerConfig {
     /// Fails if `cluster` is not a hexadecimal cluster id.
     pub fn join_as(&mut self, id: u64, cluster: &str) -> Result<(), ConfigError> {
         let invalid = || ConfigError::other(format!("invalid cluster id `{cluster}`"));
-        self.joined = Some((id, ClusterId::parse(cluster).ok_or_else(invalid)?));
+        self.joined = Some((id, cluster.parse::<ClusterId>().map_err(|_| invalid())?));
         self.node.id = id;
         Ok(())
     }

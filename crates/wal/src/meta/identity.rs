@@ -258,13 +258,27 @@ impl<D: Disk + Clone> Identity<D> {
         self.peers_file.peers.get(&node).map(|(incarnation, _)| *incarnation)
     }
 
-    /// Decides whether to accept a peer, which may have come back with a new data directory. `dialed` is true if this node opened the connection.
+    /// Decides whether to accept a peer that has connected to this node.
     ///
-    /// A new incarnation is trusted only after this node has found it at the peer's address. It replaces the known one only when it is no longer rolled back: until then it has promised nothing, so the old directory may still come back.
+    /// Anyone can connect, so a new incarnation is accepted only after [`Identity::admit_outbound`] has found it at the peer's address.
     ///
     /// # Errors
     /// [`LogError::RetiredIncarnation`] if a later incarnation has replaced this one. Otherwise as [`Identity::remember`].
-    pub fn admit(&mut self, node: NodeId, claim: PeerIdentity, dialed: bool) -> Result<(), LogError> {
+    pub fn admit_inbound(&mut self, node: NodeId, claim: PeerIdentity) -> Result<(), LogError> {
+        self.admit(node, claim, false)
+    }
+
+    /// Decides whether to accept a peer that this node has dialed, and that may have come back with a new data directory.
+    ///
+    /// A new incarnation replaces the known one only once it is no longer rolled back. Until then it has promised nothing, so the old directory may still come back.
+    ///
+    /// # Errors
+    /// As [`Identity::admit_inbound`].
+    pub fn admit_outbound(&mut self, node: NodeId, claim: PeerIdentity) -> Result<(), LogError> {
+        self.admit(node, claim, true)
+    }
+
+    fn admit(&mut self, node: NodeId, claim: PeerIdentity, dialed: bool) -> Result<(), LogError> {
         let PeerIdentity { incarnation, start, rolled_back } = claim;
         let Some(known) = self.peers_file.peers.get(&node).copied().filter(|known| known.0 != incarnation)
         else {

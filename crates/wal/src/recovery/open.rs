@@ -106,15 +106,8 @@ pub(crate) fn open<D: Disk + Clone>(
     }
     let base = manifest.map_or(EntryId::ZERO, |manifest| manifest.base);
     let durable_prefix = DurablePrefix::read(disk, closed)?;
-    let recovery = RecoveryOptions {
-        cluster,
-        group,
-        max_window_bytes,
-        base,
-        closed,
-        durable_prefix,
-        allow_damage: allow_damage,
-    };
+    let recovery =
+        RecoveryOptions { cluster, group, max_window_bytes, base, closed, durable_prefix, allow_damage };
     let mut recovered = replay_segments(disk, recovery, &segments)?;
     if manifest.is_none() && (segments.len() > 1 || recovered.replay.batches > 1) {
         let reason = "file is missing, but the log is not new";

@@ -50,6 +50,15 @@ pub enum FindingState {
     Newer,
 }
 
+/// How much [`inspect`] reports about intact data.
+#[derive(Copy, Clone, PartialEq, Eq, Debug)]
+pub enum Detail {
+    /// One finding for each file and batch.
+    Batches,
+    /// Also one finding for each entry and hard state.
+    Records,
+}
+
 /// The summary of an inspection: counts of files, records and problems.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct Totals {
@@ -88,18 +97,17 @@ impl fmt::Display for Finding {
     }
 }
 
-/// Reads the whole log and passes each finding to `on_finding`, ordered by files and offsets. `records` adds a
-/// finding for each record. The last findings describe the log as a whole, as a start would see it.
+/// Reads the whole log and passes each finding to `on_finding`, ordered by files and offsets. The last findings describe the log as a whole, as a start would see it.
 ///
 /// # Errors
 /// [`LogError::Io`] if the directory cannot be read. Damage is a finding, not an error.
 pub fn inspect<D: Disk + Clone>(
     disk: &D,
-    records: bool,
+    detail: Detail,
     on_finding: &mut dyn FnMut(&Finding),
 ) -> Result<Totals, LogError> {
     let mut inspection = Inspection {
-        records,
+        detail,
         on_finding,
         totals: Totals::default(),
         damages: Vec::new(),
@@ -126,7 +134,7 @@ pub fn inspect<D: Disk + Clone>(
 
 /// The working state of `inspect` while it checks the files of a data directory for damage.
 struct Inspection<'a> {
-    records: bool,
+    detail: Detail,
     on_finding: &'a mut dyn FnMut(&Finding),
     totals: Totals,
     /// The files and offsets of reported damage, so that the check of the whole log does not report them again.
@@ -425,7 +433,7 @@ impl Inspection<'_> {
             } else {
                 self.totals.entries += 1;
             }
-            if self.records {
+            if self.detail == Detail::Records {
                 self.report(segment.file, *place as u64, FindingState::Good, show_record(record, body));
             }
         }

@@ -77,7 +77,7 @@ async fn check_full_disk(disk: TestDisk) {
     let freed = Instant::now();
     cluster.wait_ready(0).unwrap();
     println!("ready {:?} after there was space", freed.elapsed());
-    cluster.wait_log(0, "there is room on the disk again").unwrap();
+    cluster.wait_log(0, "disk space is available").unwrap();
     assert_eq!(cluster.pid(0).unwrap(), pid, "it is the same process");
     verify(&cluster, load).await;
     drop(cluster);

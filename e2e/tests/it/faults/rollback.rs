@@ -41,7 +41,7 @@ async fn a_rolled_back_data_directory_loses_no_acknowledged_write() {
     std::fs::remove_dir_all(&data).unwrap();
     std::fs::rename(&copy, &data).unwrap();
     cluster.start_node(restored).unwrap();
-    cluster.wait_log(restored, "this node lacks data that it has acknowledged").unwrap();
+    cluster.wait_log(restored, "data directory is an older copy and lacks acknowledged data").unwrap();
     cluster.kill(leader).unwrap();
     cluster.start_node(third).unwrap();
     tokio::time::sleep(WITHOUT_LEADER).await;

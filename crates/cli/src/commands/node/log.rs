@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf};
 use quorate::{Level, LevelTooNew};
 use quorate_api::meaning::Exit;
 use quorate_wal::RealDisk;
-use quorate_wal::inspect::{Finding, FindingState, Totals, inspect};
+use quorate_wal::inspect::{Detail, Finding, FindingState, Totals, inspect};
 use serde::Serialize;
 
 use crate::error::CliError;
@@ -62,7 +62,8 @@ pub(crate) fn run(output: &mut Output, command: LogCommand) -> Result<Exit, CliE
         RealDisk::read_only(&directory).map_err(|error| CliError::new(Exit::Error, error.to_string()))?;
     let (mut written, mut found) = (Ok(()), Vec::new());
     let mut torn = 0_u64;
-    let totals = inspect(&disk, entries, &mut |finding| {
+    let detail = if entries { Detail::Records } else { Detail::Batches };
+    let totals = inspect(&disk, detail, &mut |finding| {
         torn += u64::from(finding.state == FindingState::Torn);
         match output.format {
             OutputFormat::Table if written.is_ok() => written = output.line(&finding.to_string()),

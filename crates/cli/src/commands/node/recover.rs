@@ -76,7 +76,7 @@ pub(crate) fn run(output: &mut Output, args: &RecoverArgs) -> Result<Exit, CliEr
     let survey = Survey::open(&args.dirs, quorate_machine::MAX_FEATURE_LEVEL);
     let Some(into) = &args.into else { return print_survey(output, &survey, &args.dirs) };
     let named = args.give_up.as_deref().unwrap_or_default();
-    let give_up = ClusterId::parse(named).ok_or_else(|| {
+    let give_up = named.parse::<ClusterId>().map_err(|_| {
         CliError::usage(format!("--give-up {named}: a cluster id has 32 hex digits"))
             .hint("run `quorate recover DIR...` to see the id and which writes may be lost")
     })?;

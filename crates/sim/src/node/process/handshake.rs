@@ -39,7 +39,7 @@ impl Process {
     /// Performs the handshake with `other`. Returns false if the handshake must be retried.
     pub(crate) fn connects_to(&mut self, env: &mut Env, other: &mut Process) -> bool {
         let (node, peer, start) = (self.pid.node, other.pid.node, self.identity.start());
-        match other.identity.admit(node, self.claim(), false) {
+        match other.identity.admit_inbound(node, self.claim()) {
             Ok(()) => {}
             Err(LogError::StaleStart { known, .. }) => {
                 env.count("stale start rejected");
@@ -51,14 +51,14 @@ impl Process {
             }
             Err(LogError::IncarnationMismatch { .. }) => {
                 // The peer dials this node too, and finds the new incarnation at its address. Then the next attempt succeeds.
-                if other.identity.admit(node, self.claim(), true).is_ok() {
+                if other.identity.admit_outbound(node, self.claim()).is_ok() {
                     env.count("wiped node accepted by a peer");
                 }
                 return false;
             }
             Err(_) => return false,
         }
-        let welcome = self.identity.admit(peer, other.claim(), true);
+        let welcome = self.identity.admit_outbound(peer, other.claim());
         if welcome.is_ok() {
             env.log(node, || format!("is accepted by {peer} as start {}", start.number));
             self.enqueue(env, Input::Connected { peer, start: start.number });

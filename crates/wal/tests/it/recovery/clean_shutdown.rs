@@ -3,7 +3,7 @@
 use quorate_raft::types::{EntryId, NodeId};
 use quorate_sim::disk::SimDisk;
 use quorate_sim::rng::Rng;
-use quorate_wal::inspect::{FindingState, inspect};
+use quorate_wal::inspect::{Detail, FindingState, inspect};
 use quorate_wal::{DataDir, Identity, Log, LogError, Owner};
 
 use crate::support::fixtures::{
@@ -53,10 +53,10 @@ fn check_refused(disk: &SimDisk, words: &str) {
         open_damaged(&disk.fork(Rng::new(1)), SEGMENT_BYTES).map(|_| ()),
     ] {
         let error = opened.unwrap_err();
-        assert!(matches!(&error, LogError::Corrupt { reason: what, .. } if what.contains(words)), "{error}");
+        assert!(matches!(&error, LogError::Corrupt { reason, .. } if reason.contains(words)), "{error}");
     }
     let mut damages = Vec::new();
-    let look = inspect(disk, false, &mut |finding| {
+    let look = inspect(disk, Detail::Batches, &mut |finding| {
         if finding.state == FindingState::Damaged {
             damages.push(finding.what.clone());
         }

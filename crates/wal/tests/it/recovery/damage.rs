@@ -6,7 +6,7 @@ use quorate_raft::stored::Stored;
 use quorate_raft::types::{ClusterId, EntryId, WriteNumber};
 use quorate_sim::disk::{Fault, SimDisk};
 use quorate_sim::rng::Rng;
-use quorate_wal::inspect::{FindingState, inspect};
+use quorate_wal::inspect::{Detail, FindingState, inspect};
 use quorate_wal::{DataDir, Identity, Log, LogError, LogOptions, Owner, WriteRequest};
 
 use crate::support::fixtures::{CLUSTER, START, command, commands, members, open, options, persist, vote};
@@ -68,7 +68,7 @@ fn last_batch(disk: &SimDisk) -> (usize, usize) {
     let bytes = disk.contents(&segment(3)).unwrap();
     let used = bytes.chunks(SECTOR).rposition(|sector| sector.iter().any(|byte| *byte != 0)).unwrap();
     let mut starts = Vec::new();
-    inspect(disk, false, &mut |finding| {
+    inspect(disk, Detail::Batches, &mut |finding| {
         if finding.file == segment(3) && finding.what.starts_with("batch ") {
             starts.push(usize::try_from(finding.offset).unwrap());
         }
@@ -181,7 +181,7 @@ fn missing_swapped_empty_or_older_segment_is_damage() {
     let (disk, _) = sound();
     disk.delete(&segment(3));
     assert!(
-        matches!(reopened(&disk), Err(LogError::Corrupt { reason: what, .. }) if what.contains("continues in"))
+        matches!(reopened(&disk), Err(LogError::Corrupt { reason, .. }) if reason.contains("continues in"))
     );
 
     let (disk, _) = sound();
@@ -210,10 +210,10 @@ fn missing_swapped_empty_or_older_segment_is_damage() {
         let seal = bytes.chunks(SECTOR).rposition(|sector| sector.iter().any(|byte| *byte != 0)).unwrap();
         bytes[seal * SECTOR..].fill(0);
     });
-    assert!(matches!(unsealed, Err(LogError::Corrupt { reason: what, .. }) if what.contains("not sealed")));
+    assert!(matches!(unsealed, Err(LogError::Corrupt { reason, .. }) if reason.contains("not sealed")));
     let after_seal = changed(&segment(1), |bytes| *bytes.last_mut().unwrap() = 1);
     assert!(
-        matches!(after_seal, Err(LogError::Corrupt { reason: what, .. }) if what.contains("after the segment's seal"))
+        matches!(after_seal, Err(LogError::Corrupt { reason, .. }) if reason.contains("after the segment's seal"))
     );
 
     let (disk, _) = sound();
@@ -327,7 +327,7 @@ fn a_refused_log_is_left_as_it_was_and_inspect_finds_the_same() {
     assert_eq!(open(&disk, SEGMENT_BYTES).map(|_| ()).unwrap_err().to_string(), first);
 
     let mut damages = Vec::new();
-    let totals = inspect(&disk, true, &mut |finding| {
+    let totals = inspect(&disk, Detail::Records, &mut |finding| {
         if finding.state != FindingState::Good {
             damages.push((finding.file.clone(), finding.offset));
         }

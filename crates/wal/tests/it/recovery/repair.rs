@@ -7,6 +7,7 @@ use quorate_raft::entry::{Entry, Payload};
 use quorate_raft::types::{EntryId, Index, NodeId, WriteNumber};
 use quorate_sim::disk::SimDisk;
 use quorate_sim::rng::Rng;
+use quorate_wal::inspect::{Detail, inspect};
 use quorate_wal::{DataDir, Identity, Log, LogError, Owner, WriteRequest};
 
 use crate::support::fixtures::{
@@ -58,7 +59,7 @@ fn segment(number: u64) -> String {
 /// The records of the log, found by the inspection: file, offset and description.
 fn places(disk: &SimDisk) -> Vec<(String, usize, String)> {
     let mut places = Vec::new();
-    let listed = quorate_wal::inspect::inspect(disk, true, &mut |finding| {
+    let listed = inspect(disk, Detail::Records, &mut |finding| {
         places.push((finding.file.clone(), usize::try_from(finding.offset).unwrap(), finding.what.clone()));
     });
     listed.unwrap();

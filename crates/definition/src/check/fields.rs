@@ -1,7 +1,7 @@
 //! Reads the field declarations of a context or a payload, and writes them back in canonical form.
 
 use crate::check::keys::{FIELD_KEYS, check_keys};
-use crate::check::members::{find, object, string, type_mismatch};
+use crate::check::members::{boolean, find, object, string, type_mismatch};
 use crate::check::wording::{join, quoted};
 use crate::diagnostic::Report;
 use crate::expr::data::{Data, Type};
@@ -110,7 +110,7 @@ fn field(found: &Member, path: &str, report: &mut Report) -> Option<Field> {
 
 /// Reads the keys `default` and `optional` of a field declaration.
 fn default(members: &[Member], path: &str, field: &mut Field, report: &mut Report) {
-    let optional = find(members, "optional").is_some_and(|found| found.item.value == Value::Bool(true));
+    let optional = find(members, "optional").is_some_and(|found| boolean(found, path, report));
     if let Some(found) = find(members, "default") {
         let path = join(path, "default");
         let default = data_of(&found.item.value).filter(|data| *data != Data::Null);

@@ -1,5 +1,6 @@
 //! Helpers to read keys and values from the parsed source of a definition. A value of the wrong type is reported as an error.
 
+use crate::check::wording::join;
 use crate::diagnostic::Report;
 use crate::syntax::tree::{Item, Member, Value, object_kind};
 
@@ -21,6 +22,14 @@ pub(crate) fn string<'a>(item: &'a Item, path: &str, report: &mut Report) -> Opt
     }
     type_mismatch(item, path, "a string", report);
     None
+}
+
+/// Reads the boolean `member` of the table at `path`. Any other value is reported and counts as `false`.
+pub(crate) fn boolean(member: &Member, path: &str, report: &mut Report) -> bool {
+    if !matches!(member.item.value, Value::Bool(_)) {
+        type_mismatch(&member.item, &join(path, &member.key), "true or false", report);
+    }
+    member.item.value == Value::Bool(true)
 }
 
 pub(crate) fn type_mismatch(item: &Item, path: &str, expected: &str, report: &mut Report) {

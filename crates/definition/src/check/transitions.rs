@@ -5,7 +5,7 @@ use std::sync::Arc;
 use crate::check::document::{StateReader, description, meta, named};
 use crate::check::draft::{DraftHandler, DraftState, DraftTransition, Handlers, Limit, Timeout};
 use crate::check::keys::{LIMIT_KEYS, TRANSITION_KEYS, check_keys};
-use crate::check::members::{find, object, string, type_mismatch};
+use crate::check::members::{boolean, find, object, string, type_mismatch};
 use crate::check::wording::{join, quoted};
 use crate::definition::TimeoutDuration;
 use crate::diagnostic::{Report, Span};
@@ -102,11 +102,11 @@ impl StateReader<'_, '_> {
         let (description, meta) = (description(members, path, self.report), meta(members, path, self.report));
         let guard = find(members, "guard");
         let guard =
-            guard.and_then(|found| self.expression(&found.item, &join(path, "guard"), Type::Bool, names));
+            guard.and_then(|found| self.expression(&found.item, &join(path, "guard"), &[Type::Bool], names));
         let assign =
             find(members, "assign").map_or_else(Vec::new, |found| self.assignments(found, path, names));
         let roles = find(members, "roles").map_or_else(Vec::new, |found| self.roles(found, path));
-        let reenter = find(members, "reenter").is_some_and(|found| self.boolean(found, path));
+        let reenter = find(members, "reenter").is_some_and(|found| boolean(found, path, self.report));
         let Some(found) = find(members, "target") else {
             let hint = Some("set `target` to the state that the transition enters".to_owned());
             self.report.error(key_span, path, "missing key `target`", hint);
@@ -116,13 +116,6 @@ impl StateReader<'_, '_> {
         let target = string(&found.item, &path, self.report)?;
         let target = self.is_target(target, found.item.span, &path).then(|| target.to_owned())?;
         Some(DraftTransition { target, guard, assign, roles, reenter, description, meta })
-    }
-
-    fn boolean(&mut self, found: &Member, path: &str) -> bool {
-        if !matches!(found.item.value, Value::Bool(_)) {
-            type_mismatch(&found.item, &join(path, &found.key), "true or false", self.report);
-        }
-        found.item.value == Value::Bool(true)
     }
 
     fn roles(&mut self, found: &Member, path: &str) -> Vec<String> {
@@ -167,28 +160,29 @@ impl StateReader<'_, '_> {
                 self.report.error(member.key_span, &path, message, Some(hint));
                 continue;
             };
-            let value = self.expression(&member.item, &path, self.context[index].kind, names);
+            // Assigning `null` clears an optional field.
+            let value = self.expression(&member.item, &path, &[self.context[index].kind, Type::Null], names);
             assignments.extend(value.map(|value| (index, value)));
         }
         assignments.sort_by_key(|(index, _)| *index);
         assignments
     }
 
-    /// Parses an expression that must have the type `expected`. `null` is accepted too, so that an assignment can clear an optional field.
+    /// Parses an expression that must have one of the `expected` types. An error names the first.
     fn expression(
         &mut self,
         item: &Item,
         path: &str,
-        expected: Type,
+        expected: &[Type],
         names: Declarations<'_>,
     ) -> Option<Arc<Expression>> {
         let text = string(item, path, self.report)?;
         match Expression::parse(text, names) {
-            Ok(found) if found.kind == Type::Null || found.kind.unify(expected) == Some(expected) => {
+            Ok(found) if expected.iter().any(|kind| found.kind.unify(*kind) == Some(*kind)) => {
                 Some(Arc::new(found))
             }
             Ok(found) => {
-                let message = format!("expected {}, found {}", expected.name(), found.kind.name());
+                let message = format!("expected {}, found {}", expected[0].name(), found.kind.name());
                 self.report.error(item.span, path, message, None);
                 None
             }
@@ -318,9 +312,9 @@ impl StateReader<'_, '_> {
                 self.report.error(timeout.item.span, &timeout_path, "invalid duration", hint);
                 None
             }
-            None => {
-                self.expression(&timeout.item, &timeout_path, Type::Int, names).map(TimeoutDuration::Computed)
-            }
+            None => self
+                .expression(&timeout.item, &timeout_path, &[Type::Int], names)
+                .map(TimeoutDuration::Computed),
         };
         draft.timeout = limit.map(|limit| Timeout { text: text.to_owned(), limit });
     }

@@ -191,3 +191,25 @@ fn a_fixed_timeout_outside_its_range_is_refused_with_the_range() {
         assert!(refusal.contains("between 1 millisecond and 100 years"), "{timeout}: {refusal}");
     }
 }
+
+/// Regression test: `null` passed the type check of a timeout, and the first instance to enter the state made `apply` panic on every node.
+#[test]
+fn null_is_not_a_timeout() {
+    let source = PLAN.replace("GUARD", "true").replace("ctx.wait * 60000", "null");
+    let checked = parse(&source, Format::Toml);
+    if checked.definition.is_some() {
+        let mut driver = Driver::new(Limits::default());
+        driver.define(&source);
+        driver.line("create plan/1");
+    }
+    assert_eq!(checked.errors[0].message, "expected an integer, found null");
+}
+
+/// Regression test: any value other than `true` silently made the field required.
+#[test]
+fn optional_must_be_a_boolean() {
+    let source = PLAN.replace("GUARD", "true").replace("optional = true", "optional = \"true\"");
+    let messages: Vec<_> =
+        parse(&source, Format::Toml).errors.into_iter().map(|error| error.message).collect();
+    assert_eq!(messages, ["expected true or false, found a string"]);
+}

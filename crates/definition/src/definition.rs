@@ -98,7 +98,7 @@ pub struct Definition {
     context: Vec<Field>,
     /// The declared payload fields of each event, by event number.
     payloads: BTreeMap<u16, Vec<Field>>,
-    /// The machine-wide event handlers, sorted by event number. They apply if a state has no handler of its own for the event.
+    /// The global event handlers, sorted by event number. They apply if a state has no handler of its own for the event.
     global: Vec<(u16, Handler)>,
     migration: Option<Migration>,
 }
@@ -334,7 +334,7 @@ impl Definition {
         self.events.iter().map(AsRef::as_ref)
     }
 
-    /// Returns the events that `state` handles, including machine-wide events, each with its effect. They are sorted by name.
+    /// Returns the events that `state` handles, including global events, each with its effect. They are sorted by name.
     pub fn handlers(&self, state: StateId) -> impl Iterator<Item = (u16, &Handler)> {
         (0..index_u16(self.events.len())).filter_map(move |event| Some((event, self.handler(state, event)?)))
     }
@@ -344,7 +344,7 @@ impl Definition {
         &self.get(state).handlers
     }
 
-    /// The machine-wide events with their effects. They apply in each non-final state that does not handle the event itself.
+    /// The global events with their effects. They apply in each non-final state that does not handle the event itself.
     pub(crate) fn global_handlers(&self) -> &[(u16, Handler)] {
         &self.global
     }

@@ -5,7 +5,7 @@ use std::fmt::Write as _;
 
 use crate::definition::{Definition, Handler, StateId, TimeoutDuration, Transition};
 
-/// The number of instances in each state, by its name.
+/// The number of instances to show for each state name.
 pub type Counts = BTreeMap<String, u64>;
 
 /// One transition, drawn as an arrow.
@@ -18,7 +18,7 @@ struct Edge {
     condition: String,
 }
 
-/// A list of the states with their transitions, in the order in which an instance can reach them.
+/// Lists the states and their transitions for a terminal, in breadth-first order from the initial state.
 pub fn text(definition: &Definition, counts: &Counts) -> String {
     let edges = edges(definition);
     let mut out = format!("{}, version {}\n", definition.name(), definition.version());
@@ -57,7 +57,7 @@ fn list(definition: &Definition, out: &mut String, edges: &[Edge], from: Option<
     }
 }
 
-/// A Mermaid diagram, which many tools show in Markdown.
+/// Returns a Mermaid `stateDiagram-v2`.
 pub fn mermaid(definition: &Definition, counts: &Counts) -> String {
     let mut out = "stateDiagram-v2\n".to_owned();
     let edges = edges(definition);

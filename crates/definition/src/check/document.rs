@@ -158,9 +158,9 @@ fn initial(
     Some(name.to_owned())
 }
 
-/// The parts of a definition that refer to states: machine-wide transitions, the states themselves, and the migration.
+/// The parts of a definition that refer to states: global transitions, the states themselves, and the migration.
 struct StateGraph {
-    /// The machine-wide transitions, for states that do not handle the event themselves.
+    /// The global transitions, for states that do not handle the event themselves.
     on: Handlers,
     states: Vec<DraftState>,
     migration: Option<Migration>,

@@ -25,7 +25,7 @@ pub(crate) struct Draft {
     pub(crate) context: Vec<Field>,
     /// The declared payload fields of each event, by event name.
     pub(crate) payloads: BTreeMap<String, Vec<Field>>,
-    /// The machine-wide transitions, for states that do not handle the event themselves.
+    /// The global transitions, for states that do not handle the event themselves.
     pub(crate) on: Handlers,
     pub(crate) states: Vec<DraftState>,
     pub(crate) migration: Option<Migration>,

@@ -7,7 +7,7 @@ use crate::check::wording::{assignment, join};
 use crate::diagnostic::{Report, Span};
 use crate::syntax::tree::{Item, KeyPath, Value};
 
-/// Reports suspicious parts of a definition. `root` is the parsed source text; it is used to locate each warning in that text.
+/// Adds warnings about `draft`. `root` supplies their positions.
 pub(crate) fn lint(draft: &Draft, root: &Item, report: &mut Report) {
     let reached = reachable(draft);
     for state in &draft.states {
@@ -49,7 +49,7 @@ fn reachable(draft: &Draft) -> BTreeSet<&str> {
     reached
 }
 
-/// The states that can follow `state`: through its own events, through machine-wide events, or through its timeout.
+/// The states that can follow `state`: through its own events, through global events, or through its timeout.
 fn targets<'a>(draft: &'a Draft, state: &'a DraftState) -> impl Iterator<Item = &'a str> {
     let own = |event: &String| state.on.iter().any(|(known, _)| known == event);
     let global = draft.on.iter().filter(move |(event, _)| !state.is_final && !own(event));

@@ -1,4 +1,4 @@
-//! Helpers to read keys and values from the parsed source of a definition. A value of the wrong type is reported as an error.
+//! Typed access to the syntax tree. A value of the wrong type is reported as an error.
 
 use crate::check::wording::join;
 use crate::diagnostic::Report;

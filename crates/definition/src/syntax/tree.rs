@@ -14,7 +14,6 @@ pub(crate) struct Item {
     pub(crate) span: Span,
 }
 
-/// A TOML or JSON value in the source text of a machine definition.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(crate) enum Value {
     Null,
@@ -22,8 +21,7 @@ pub(crate) enum Value {
     Int(i64),
     String(String),
     Array(Vec<Item>),
-    /// The key-value pairs of a JSON object or TOML table, in the order of the source text. Invariant: the keys are unique, because the parsers
-    /// report and skip duplicates.
+    /// In source order. Keys are unique, because the parsers report and skip duplicates.
     Object(Vec<Member>),
     /// A value with an error that the parser has reported already. Validation ignores it.
     Invalid,

@@ -32,8 +32,7 @@ impl Registry {
         Reply::Defined(Defined { outcome, machine, version, hash, index, term })
     }
 
-    /// Decides whether the registry adds a valid definition. The registry does not add it if the same or a newer version of the machine exists, or if
-    /// a size limit is reached.
+    /// Decides whether a valid definition can be added.
     fn outcome_of(&self, definition: &Definition) -> DefineOutcome {
         if let Some(machine) = self.machines.get(definition.name()) {
             if let Some(existing) = machine.versions.get(&definition.version()) {
@@ -61,8 +60,7 @@ impl Registry {
         DefineOutcome::New
     }
 
-    /// Checks the state renames in `migrate.states`: each old name must be a state of the old version. Returns the first unknown name and the old
-    /// version's number.
+    /// Returns the first state in `migrate.states` that the old version lacks, and that version.
     fn unknown_old_state(&self, definition: &Definition) -> Option<(String, u64)> {
         let migration = definition.migration()?;
         let old = self.machines.get(definition.name())?.versions.get(&migration.from)?;

@@ -40,7 +40,7 @@ pub(crate) struct Occupancy<'a> {
 }
 
 impl<'a> EvalContext<'a> {
-    /// Collects the inputs for deciding a transition of `instance`. The actor and the time come from the log entry that is being applied.
+    /// Takes the actor and the time from the log entry.
     pub(crate) fn of(
         id: &'a str,
         instance: &'a Instance,
@@ -135,8 +135,7 @@ fn fire_event(
     }
 }
 
-/// Moves the instance to the state `name`. Tries the events that have a transition to that state, sorted by event name, and fires the first event
-/// that reaches the state. If all of these events fail, returns the first failure.
+/// Tries the events that lead to the state `name`, in name order. If all fail, returns the first failure.
 fn fire_to(
     definition: &Definition,
     eval: &EvalContext<'_>,
@@ -372,8 +371,7 @@ pub(crate) fn deadline_or_now(definition: &Definition, eval: &EvalContext<'_>) -
     deadline(definition, eval).unwrap_or(Some(eval.now_ms.saturating_add(1)))
 }
 
-/// Chooses the transition for an instance whose timeout has expired. If the transition's assignments fail, it still happens, but the context is
-/// unchanged. Returns `None` for a final state: the caller then deletes the instance.
+/// Picks the transition for an expired timeout, or returns `None` if the state is final. Failed assignments leave the context unchanged.
 pub(crate) fn time_out(definition: &Definition, eval: &EvalContext<'_>) -> Option<StateChange> {
     let (_, all) = definition.timeout(eval.state).filter(|_| !definition.is_final(eval.state))?;
     let scope = scope(definition, eval, &[]);

@@ -25,7 +25,7 @@ const MAX_TAKE_SCAN: usize = 1_000;
 /// The largest context in the reply to a `Take` command, in bytes.
 const MAX_CONTEXT_BYTES: usize = 4 << 10;
 
-/// The instance that a `Take` command selects: its id, the index of the command's event in the definition, and the resulting transition.
+/// The id of the selected instance, the index of the event, and its effect.
 type Candidate = (Arc<str>, Option<u16>, StateChange);
 
 /// The parsed parts of a `Take` command, shared by all instances that are tried.

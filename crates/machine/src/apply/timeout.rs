@@ -7,12 +7,11 @@ use crate::apply::fire::{EvalContext, Occupancy, time_out};
 use crate::registry::Registry;
 use crate::store::instance::{Cause, RecordMeta, RequestDetails};
 
-/// The maximum number of expired instance timeouts that are handled when one log entry is applied. The limit keeps later proposals from waiting too long.
+/// Bounds how long timeouts can delay other commands.
 const MAX_TIMEOUTS_PER_ENTRY: usize = 1_000;
 
 impl Registry {
-    /// Handles the timeout of an instance if it has expired: makes the timeout transition, or deletes the instance if its state is final.
-    /// Call it before applying a command to the instance.
+    /// Fires the timeout of an instance if it has expired, or deletes the instance if its state is final. Call this before applying a command to it.
     pub(crate) fn time_out(&mut self, context: &Context, machine: &str, id: &str, meter: &Meter) {
         if self.indexes.next_deadline().is_none_or(|(at_ms, ..)| *at_ms > context.timestamp_ms) {
             // Fast path: usually no timeout has expired, so the instance need not be looked up.
@@ -40,7 +39,7 @@ impl Registry {
         }
     }
 
-    /// Handles expired timeouts until `MAX_TIMEOUTS_PER_ENTRY` or the evaluation budget is reached. The rest are handled with later log entries.
+    /// Fires expired timeouts within a budget of their own. Later entries fire the rest.
     pub(crate) fn fire_due_timeouts(&mut self, context: &Context) {
         let meter = Meter::default();
         for _ in 0..MAX_TIMEOUTS_PER_ENTRY {

@@ -91,7 +91,7 @@ pub struct TakenReply {
     pub context: Option<String>,
 }
 
-/// The reply to `Access` and `Webhook`, which change the table of principals and the table of webhooks.
+/// The reply to `Access` and `Webhook`, which change the principals and the table of webhooks.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct TableChanged {
     /// Whether the change was made, or why not.

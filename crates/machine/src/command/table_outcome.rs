@@ -1,6 +1,6 @@
 //! The outcome of a change to the principals or the webhooks.
 
-/// The outcome of a command that changes the table of principals (`Access`) or of webhooks (`Webhook`).
+/// The outcome of a command that changes the principals (`Access`) or of webhooks (`Webhook`).
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum TableOutcome {
     /// The change was made, or was already in effect.

@@ -23,7 +23,7 @@ pub(crate) struct Indexes {
     pub(crate) bytes: u64,
 }
 
-/// A key that sorts instances by how long they have been in their state: (time at which the instance entered the state, instance id).
+/// The time at which an instance entered its state, and its id.
 pub(crate) type AgeKey = (u64, Arc<str>);
 /// An entry of the index of timeouts: (deadline, instance id, machine name).
 pub(crate) type DeadlineKey = (u64, Arc<str>, Arc<str>);

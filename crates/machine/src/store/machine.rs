@@ -37,12 +37,12 @@ impl Machine {
         self.instances.len() as u64
     }
 
-    /// Counts the instances whose current state has the name `state`. The count covers all versions of this machine's definition.
+    /// Returns the number of instances in `state`, across all versions.
     pub(crate) fn count_in(&self, state: &str) -> u64 {
         self.totals.get(state).copied().unwrap_or(0)
     }
 
-    /// Adds `change` to the counter of instances that have the given version and state.
+    /// Adjusts the number of instances in a version and state.
     pub(crate) fn count(&mut self, (version, state): (u64, StateId), change: i64) {
         let states = self.counts.get_mut(&version).expect("every version has counters");
         let count = &mut states[usize::from(state.0)];
@@ -54,7 +54,7 @@ impl Machine {
         }
     }
 
-    /// Looks up the state name `state` in each version of the machine. Returns the (version, state id) pairs that have instances.
+    /// Returns the (version, state) pairs called `state` that have instances.
     pub(crate) fn occupied(&self, state: &str) -> Vec<(u64, StateId)> {
         let place = |(version, counts): (&u64, &Vec<u64>)| {
             let state = self.versions.get(version)?.state(state)?;

@@ -11,7 +11,7 @@ use quorate_definition::Hash;
 use crate::command::error::CheckError;
 use crate::command::table_outcome::TableOutcome;
 
-/// A user or a program that may access the cluster.
+/// A user or a service that may access the cluster.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Principal {
     /// The SHA-256 of the principal's token. `None`: the principal authenticates with a client certificate that carries its name.
@@ -32,7 +32,7 @@ pub struct PublicKey {
     pub cluster: String,
 }
 
-/// A change to the table of principals.
+/// A change to the principals.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum AccessChange {
     /// Adds a principal. It never overwrites an existing principal, so that a token cannot be replaced by accident.
@@ -56,10 +56,10 @@ pub enum AccessChange {
     },
 }
 
-/// The caller that asks for an [`AccessChange`]. It carries everything that depends on the settings of a node, so that all nodes decide alike.
+/// The caller that asks for an [`AccessChange`]. It carries everything that depends on the settings of a node, so that all nodes reach the same decision.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Requester {
-    /// The caller's name, if its role comes from the table of principals. `None` for nodes and for operators that the settings name.
+    /// The caller's name, if its role comes from the principals. `None` for nodes and for operators that the settings name.
     pub name: Option<String>,
     /// The SHA-256 of the caller's token. `None` for a certificate.
     pub token: Option<Hash>,
@@ -103,7 +103,7 @@ impl Principals {
         self.0.len()
     }
 
-    /// Whether the table of principals is empty.
+    /// Returns whether there are no principals.
     pub fn is_empty(&self) -> bool {
         self.0.is_empty()
     }
@@ -138,7 +138,7 @@ impl Principals {
         }
     }
 
-    /// Applies a validated change to the table of principals.
+    /// Applies a validated change to the principals.
     pub(crate) fn apply(&mut self, change: AccessChange, max_principals: usize) -> TableOutcome {
         match change {
             AccessChange::Revoke { name } => {

@@ -81,8 +81,7 @@ impl Webhooks {
         Arc::make_mut(&mut self.0).insert(name, webhook).is_none()
     }
 
-    /// Applies `change` to the webhook `name`. The change must already be validated. `index` is the log index of the command. `end` is the position
-    /// of the newest event in the feed.
+    /// Applies a validated change at the log index `index`. `end` is the position of the newest feed event.
     pub(crate) fn apply(
         &mut self,
         index: u64,

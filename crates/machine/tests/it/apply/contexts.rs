@@ -1,4 +1,4 @@
-//! Tests of declared machines that use instance data (contexts), event payloads, guards, assignments, roles and timeouts.
+//! Contexts, payloads, guards, assignments, roles and timeouts.
 
 use std::collections::BTreeMap;
 

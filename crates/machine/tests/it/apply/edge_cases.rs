@@ -1,5 +1,4 @@
-//! Tests for edge cases of declared machines, for example in timeouts, transactions and migrations. Each test was added because the other tests
-//! missed a deliberately inserted bug.
+//! Edge cases of timeouts, takes, transactions and migrations, each of which the other tests once missed.
 
 use quorate_machine::{Command, Format, Limits, TakeCommand, parse};
 

@@ -1,4 +1,4 @@
-//! The table of principals: its rules, its feature level, and its storage in snapshots.
+//! The rules for changing principals, and their storage in snapshots.
 
 use quorate_api::access::Role;
 use quorate_machine::{

@@ -62,9 +62,9 @@ fn usage_errors() {
 #[test]
 fn invalid_values_are_usage_errors() {
     let cases: &[(&[&str], &str)] = &[
-        (&["propose", "a/", "start"], "an id is empty"),
-        (&["propose", "a/ \u{a0}", "start"], "an id consists of blanks only"),
-        (&["propose", "/b", "start"], "a name is empty"),
+        (&["propose", "a/", "start"], "id must not be empty"),
+        (&["propose", "a/ \u{a0}", "start"], "id must not be empty or blank"),
+        (&["propose", "/b", "start"], "name must not be empty"),
         (
             &["propose", "a/b", "start", "--data", "[1]"],
             "--data is not a JSON object: invalid type: array, expected an object",

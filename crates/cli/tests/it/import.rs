@@ -203,8 +203,8 @@ fn a_broken_file_is_refused_with_the_line_before_anything_is_proposed() {
         ),
         ("neither.csv", b"id,event,to\na,start,\nb,,\n", "line 3: either `event` or `to` is required"),
         ("both.csv", b"id,event,to\na,start,Running\n", "line 2: `event` and `to` are mutually exclusive"),
-        ("no-name.csv", b"id,event\n,start\n", "line 2: `id`: an id is empty"),
-        ("space.csv", b"id,event\na,\"start now\"\n", "line 2: `event`: a name contains"),
+        ("no-name.csv", b"id,event\n,start\n", "line 2: `id`: id must not be empty"),
+        ("space.csv", b"id,event\na,\"start now\"\n", "line 2: `event`: invalid character"),
         ("endless.csv", long.as_bytes(), "line 2: the row exceeds"),
         (
             "key.jsonl",

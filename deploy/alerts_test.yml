@@ -1,4 +1,4 @@
-# `promtool test rules alerts_test.yml`: each alert fires in the first cluster, and none in the second.
+# Run with `promtool test rules alerts_test.yml`. Every alert must fire in the first test, and none in the second.
 rule_files: [alerts.yml]
 evaluation_interval: 1m
 tests:
@@ -33,16 +33,16 @@ tests:
           - { labels: '{alertname="QuorateVoterMissing"}', value: 1 }
           - { labels: '{alertname="QuorateDiskFull"}', value: 1 }
           - { labels: '{alertname="QuorateDiskSlow"}', value: 1 }
-          - { labels: '{alertname="QuorateNodeBehind"}', value: 1 }
-          - { labels: '{alertname="QuorateClockOff"}', value: 1 }
+          - { labels: '{alertname="QuorateNodeLagging"}', value: 1 }
+          - { labels: '{alertname="QuorateClockSkew"}', value: 1 }
           - { labels: '{alertname="QuorateLogNotCompacted"}', value: 1 }
           - { labels: '{alertname="QuorateDiverged"}', value: 1 }
           - { labels: '{alertname="QuorateOverloaded"}', value: 1 }
-          - { labels: '{alertname="QuorateMessagesRefused"}', value: 1 }
+          - { labels: '{alertname="QuorateInvalidMessages"}', value: 1 }
           - { labels: '{alertname="QuorateTimersLate"}', value: 1 }
           - { labels: '{alertname="QuoratePeerDisconnected"}', value: 1 }
           - { labels: '{alertname="QuorateTwoVoters"}', value: 1 }
-          # The clock of the test starts at 0: the node's certificate has one day left, the CA ten.
+          # The test's clock starts at 0, so the node certificate has one day left and the CA ten.
           - { labels: '{alertname="QuorateCertificateExpiresSoon"}', value: 2 }
           - { labels: '{alertname="QuorateCertificateExpiresNow"}', value: 1 }
           - { labels: '{alertname="QuorateWebhookFailing"}', value: 1 }

@@ -1,5 +1,7 @@
-//! Measures throughput and latency of Quorate: three node processes over loopback, with fsync. Each caller waits for its answer
-//! before it proposes again. The results are compared with the floor: replication without consensus, measured in the same run.
+//! Benchmarks for Quorate.
+//!
+//! Most run three node processes over loopback, with fsync, under a closed-loop load: each caller waits for its response before it proposes again.
+//! Throughput is compared with the *floor*, which is replication without consensus, measured in the same run.
 
 mod capacity;
 mod faults;
@@ -7,17 +9,17 @@ mod harness;
 mod report;
 mod throughput;
 
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 
 use anyhow::{Context, Result};
 use clap::{Args, Parser, Subcommand};
 
-use crate::capacity::{day, machine, replies};
-use crate::faults::{failover, paused_leader, pressure, resets, slow_clients};
-use crate::harness::{embedded, node, process, server};
+use crate::capacity::{machine, replies, soak};
+use crate::faults::{failover, overload, paused_leader, resets, slow_clients, slow_follower};
+use crate::harness::{embedded, node, server};
 use crate::throughput::{compare, floor, reads};
 
-/// mimalloc is faster here than the allocator of the C library, because most allocations are freed by another thread.
+/// Faster than the system allocator here, because most allocations are freed by another thread.
 #[global_allocator]
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
@@ -25,14 +27,14 @@ static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 const SWEEP: [usize; 5] = [1, 10, 100, 1000, 4000];
 /// How often each measurement is repeated. The median is reported.
 const ROUNDS: u32 = 3;
-/// The maximum duration, in seconds, of one run of the baseline benchmark (replication without consensus) when it runs for comparison with another benchmark.
+/// The longest run of the floor when it accompanies another benchmark.
 const MAX_FLOOR_SECONDS: f64 = 1.0;
 
 #[derive(Parser)]
-#[command(version, about = "Measure Quorate on this machine", after_help = EXAMPLES)]
+#[command(version, about = "Benchmark Quorate on this host", after_help = EXAMPLES)]
 struct Cli {
     #[command(subcommand)]
-    what: What,
+    benchmark: Benchmark,
 }
 
 const EXAMPLES: &str = "Examples:
@@ -51,37 +53,38 @@ const EXAMPLES: &str = "Examples:
   quorate-bench overload --window 1000 --bytes 1000000 --seconds 10";
 
 #[derive(Subcommand)]
-enum What {
-    /// Three processes that embed a node each. The process of the leader makes the proposals.
+enum Benchmark {
+    /// Throughput and latency of the library, with proposals made in the leader's process
     Embedded(Load),
-    /// Measures three `quorate server` processes over HTTP. The CPU time includes the load generator. The binary `quorate` must
-    /// be in the same directory as `quorate-bench`.
+    /// Throughput and latency of three servers over HTTP
+    ///
+    /// CPU time includes the load generator. The `quorate` binary must be in the same directory as `quorate-bench`.
     Server(Load),
-    /// How much one slow follower (at half speed, stopped, or behind a slow link) lowers the throughput of three nodes.
+    /// Throughput with one follower at half speed, stopped, or behind a slow link
     SlowFollower(Load),
-    /// Measures the throughput loss caused by slow clients: 1,000 clients send a request byte by byte, and 200 never finish their TLS handshake.
+    /// Throughput with 1,000 clients that send one byte per second and 200 unfinished TLS handshakes
     SlowClients(Load),
-    /// How much 1,000 readers of the change feed lower the throughput.
+    /// Throughput with 1,000 change feed readers
     Watchers(Load),
-    /// Pauses the leader with SIGSTOP, and measures when the Rust, Python and TypeScript clients resume. Needs `python3` and `node`.
+    /// How long the Rust, Python and TypeScript clients stall when the leader gets SIGSTOP (needs `python3` and `node`)
     PausedLeader(paused_leader::PausedLeaderArgs),
-    /// Overloads a cluster, and measures how many proposals it refuses, how quickly it refuses them, and the memory use of the nodes.
+    /// How many proposals an overloaded cluster rejects, how quickly, and how much memory it uses
     Overload(Load),
-    /// Sends a day's volume of proposals within seconds. Checks that memory use does not keep growing, and that a restarted node answers quickly.
+    /// Compress a day's proposals into seconds; fail if memory keeps growing or a restart is slow
     Day(Load),
-    /// Compares proposals with each kind of read (confirmed by heartbeats, by a lease, through a follower, stale), for 1, 64 and 1,000 callers.
+    /// Each kind of read compared with proposals, for 1, 64 and 1,000 callers
     Reads(Load),
-    /// Measures how long commands wait while a snapshot copies a million replies that are stored in client sessions.
+    /// The snapshot pause of a node that caches a million replies
     Replies(Load),
-    /// Measures declared state machines: the memory per instance, the duration of a transition and of a restart, and the effect of many timeouts.
+    /// Memory per instance, and the cost of transitions, restarts and mass timeouts
     Machine(machine::MachineArgs),
-    /// Quorate compared with etcd, which must be installed: rate, latency and CPU time of transitions.
+    /// Throughput, latency and CPU time compared with etcd (needs `etcd`)
     Compare(compare::CompareArgs),
-    /// Kills the leader with SIGKILL and measures the write gap, alternating between Quorate and etcd, which must be installed.
+    /// The write gap after the leader gets SIGKILL, compared with etcd (needs `etcd`)
     Failover(failover::FailoverArgs),
-    /// Resets random connections between three servers under load, and counts the elections. Fails if there was one.
+    /// Reset random peer connections under load; fail if that causes an election
     Resets(resets::ResetsArgs),
-    /// Measures only the baseline of this machine: replication over sockets with fsync, but without consensus.
+    /// The baseline of this host: replication with fsync, but without consensus
     Floor(Load),
     #[command(hide = true)]
     Node(node::NodeArgs),
@@ -89,35 +92,34 @@ enum What {
     FloorFollower { leader: String, path: PathBuf },
 }
 
-/// The flags that set the size and the duration of the load.
-#[derive(Args, Clone)]
+/// The shape and duration of the load.
+#[derive(Args, Clone, Default)]
 struct Load {
-    /// Proposals in flight.
+    /// Number of proposals in flight
     #[arg(long, default_value_t = 1000)]
     window: usize,
-    /// The size of each command, in bytes.
+    /// Size of each command, in bytes
     #[arg(long, default_value_t = 256)]
     bytes: usize,
-    /// How long to measure, in seconds. With `--sweep`, this is the time for each step of the sweep.
+    /// Duration of the measurement, or of each step of a sweep, in seconds
     #[arg(long, default_value_t = 5.0)]
     seconds: f64,
-    /// Measure with 1, 10, 100, 1000 and 4000 proposals in flight.
+    /// Measure with 1, 10, 100, 1000 and 4000 proposals in flight
     #[arg(long)]
     sweep: bool,
-    /// Print each result row as a JSON object instead of a table.
+    /// Print one JSON object per row instead of a table
     #[arg(long)]
     json: bool,
-    /// Where the nodes keep their data while they run; a fresh directory below it is made and removed.
+    /// Directory in which to create the nodes' temporary data
     #[arg(long, default_value = ".")]
     dir: PathBuf,
-    /// For `embedded` and `server`: use TLS on all connections, and trace one of 100 proposals. Their metrics
-    /// are read each second.
+    /// Use TLS, trace one proposal in 100, and scrape metrics every second (`embedded` and `server` only)
     #[arg(long)]
     production: bool,
-    /// For `server`: the number of proposals in each request.
+    /// Number of proposals per request (`server` only)
     #[arg(long, value_name = "N")]
     batch: Option<usize>,
-    /// Skip the comparison with the baseline benchmark, `floor` (replication without consensus).
+    /// Skip the comparison with the `floor` baseline
     #[arg(long)]
     no_floor: bool,
 }
@@ -129,78 +131,60 @@ impl Load {
 }
 
 fn main() -> Result<()> {
-    match Cli::parse().what {
-        What::Embedded(load) => measure(&load, "embedded", embedded::measure),
-        What::Server(load) => measure(&load, "server", server::measure),
-        What::Floor(load) => {
+    match Cli::parse().benchmark {
+        Benchmark::Embedded(load) => measure(&load, "embedded", embedded::measure),
+        Benchmark::Server(load) => measure(&load, "server", server::measure),
+        Benchmark::Floor(load) => {
             measure(&load, "floor", |load, window, dir| floor::run(window, load.bytes, load.seconds, dir))
         }
-        What::SlowFollower(load) => in_fresh_dir(&load, pressure::slow_follower),
-        What::SlowClients(load) => in_fresh_dir(&load, slow_clients::measure),
-        What::Watchers(load) => in_fresh_dir(&load, slow_clients::measure_watchers),
-        What::PausedLeader(args) => {
-            let dir = process::fresh_dir(&args.dir)?;
-            let result = paused_leader::measure(&args, &dir);
-            std::fs::remove_dir_all(&dir)?;
-            result
-        }
-        What::Day(load) => in_fresh_dir(&load, day::measure),
-        What::Reads(load) => in_fresh_dir(&load, reads::measure),
-        What::Replies(load) => in_fresh_dir(&load, replies::measure),
-        What::Machine(args) => {
-            let dir = process::fresh_dir(&args.dir)?;
-            let result = machine::measure(&args, &dir);
-            std::fs::remove_dir_all(&dir)?;
-            result
-        }
-        What::Compare(args) => {
-            let dir = process::fresh_dir(&args.dir)?;
-            let result = compare::compare(&args, &dir);
-            std::fs::remove_dir_all(&dir)?;
-            result
-        }
-        What::Failover(args) => {
-            let dir = process::fresh_dir(&args.dir)?;
-            let result = failover::measure(&args, &dir);
-            std::fs::remove_dir_all(&dir)?;
-            result
-        }
-        What::Resets(args) => in_fresh_dir(&args.load, |_, dir| resets::measure(&args, dir)),
-        What::Overload(load) => in_fresh_dir(&load, pressure::overload),
-        What::Node(args) => node::run(args),
-        What::FloorFollower { leader, path } => floor::follower(&leader, &path),
+        Benchmark::SlowFollower(load) => in_temp_dir(&load.dir, |dir| slow_follower::measure(&load, dir)),
+        Benchmark::SlowClients(load) => in_temp_dir(&load.dir, |dir| slow_clients::measure(&load, dir)),
+        Benchmark::Watchers(load) => in_temp_dir(&load.dir, |dir| slow_clients::measure_watchers(&load, dir)),
+        Benchmark::PausedLeader(args) => in_temp_dir(&args.dir, |dir| paused_leader::measure(&args, dir)),
+        Benchmark::Overload(load) => in_temp_dir(&load.dir, |dir| overload::measure(&load, dir)),
+        Benchmark::Day(load) => in_temp_dir(&load.dir, |dir| soak::measure(&load, dir)),
+        Benchmark::Reads(load) => in_temp_dir(&load.dir, |dir| reads::measure(&load, dir)),
+        Benchmark::Replies(load) => in_temp_dir(&load.dir, |dir| replies::measure(&load, dir)),
+        Benchmark::Machine(args) => in_temp_dir(&args.dir, |dir| machine::measure(&args, dir)),
+        Benchmark::Compare(args) => in_temp_dir(&args.dir, |dir| compare::measure(&args, dir)),
+        Benchmark::Failover(args) => in_temp_dir(&args.dir, |dir| failover::measure(&args, dir)),
+        Benchmark::Resets(args) => in_temp_dir(&args.load.dir, |dir| resets::measure(&args, dir)),
+        Benchmark::Node(args) => node::run(args),
+        Benchmark::FloorFollower { leader, path } => floor::follower(&leader, &path),
     }
 }
 
-/// Runs a measurement in a new directory, and removes the directory afterwards.
-fn in_fresh_dir(load: &Load, run: impl FnOnce(&Load, &std::path::Path) -> Result<()>) -> Result<()> {
-    let dir = process::fresh_dir(&load.dir)?;
-    let result = run(load, &dir);
-    std::fs::remove_dir_all(&dir)?;
-    result
+/// Runs a benchmark in a new directory under `parent`, which is removed afterwards.
+fn in_temp_dir(parent: &Path, run: impl FnOnce(&Path) -> Result<()>) -> Result<()> {
+    let dir = tempfile::Builder::new()
+        .prefix("quorate-bench-")
+        .tempdir_in(parent)
+        .with_context(|| format!("cannot create a directory in {}", parent.display()))?;
+    run(dir.path())?;
+    Ok(dir.close()?)
 }
 
-/// Runs the benchmark several times at each concurrency level (number of proposals in flight), and prints the medians.
+/// Runs a throughput benchmark several times for each number of proposals in flight, and prints the medians.
 ///
-/// The baseline benchmark (replication without consensus) runs right before each run, so that other load on the computer affects both benchmarks equally.
+/// The floor is measured right before each run, so that other load on the host affects both equally.
 fn measure(
     load: &Load,
     name: &str,
-    run: impl Fn(&Load, usize, &std::path::Path) -> Result<report::Measured>,
+    run: impl Fn(&Load, usize, &Path) -> Result<report::Measurement>,
 ) -> Result<()> {
-    anyhow::ensure!(load.window > 0 && load.seconds > 0.0, "--window and --seconds must be more than zero");
+    anyhow::ensure!(load.window > 0 && load.seconds > 0.0, "--window and --seconds must be positive");
     if !load.json {
         println!(
-            "{name}, three processes over loopback, fsync on, {} bytes, the median of {ROUNDS} runs in {} s for each row",
+            "{name}, three processes over loopback, fsync on, {} bytes, median of {ROUNDS} runs, {} s per row",
             load.bytes, load.seconds
         );
-        report::print_head();
+        report::print_header();
     }
     let load = &Load { seconds: load.seconds / f64::from(ROUNDS), ..load.clone() };
     for window in load.windows() {
         let (mut floors, mut rounds) = (Vec::new(), Vec::new());
         for _ in 0..ROUNDS {
-            in_fresh_dir(load, |load, dir| {
+            in_temp_dir(&load.dir, |dir| {
                 if !load.no_floor && name != "floor" {
                     floors.push(floor::run(window, load.bytes, load.seconds.min(MAX_FLOOR_SECONDS), dir)?);
                 }
@@ -208,12 +192,12 @@ fn measure(
                 Ok(())
             })?;
         }
-        let measured = report::median(rounds).context("there is at least one round")?;
-        let measured = match report::median(floors) {
-            Some(floor) => measured.with_floor(&floor),
-            None => measured,
+        let measurement = report::median(rounds).context("there is at least one round")?;
+        let measurement = match report::median(floors) {
+            Some(floor) => measurement.with_floor(&floor),
+            None => measurement,
         };
-        report::print(&measured, load.json)?;
+        report::print(&measurement, load.json)?;
     }
     Ok(())
 }

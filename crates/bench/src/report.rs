@@ -1,12 +1,12 @@
-//! The results: a table for people, or one JSON object on each line.
+//! Results, printed as a table or as one JSON object per line.
 
 use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
-/// The figures of one run.
+/// The results of one run.
 #[derive(Clone, Debug, Serialize, Deserialize)]
-pub(crate) struct Measured {
+pub(crate) struct Measurement {
     pub(crate) window: usize,
     pub(crate) bytes: usize,
     pub(crate) proposals_per_s: u64,
@@ -19,30 +19,26 @@ pub(crate) struct Measured {
     pub(crate) fsyncs: u64,
     /// The bytes written to the logs, summed over all nodes.
     pub(crate) bytes_written: u64,
-    /// The number of proposals that were answered during the run.
+    /// The number of proposals that completed during the run.
     pub(crate) proposals: u64,
-    /// The proposals per second of the floor (replication without consensus) in the same run. `floor_p50_us` is its median latency.
+    /// The throughput and median latency of the floor in the same run.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) floor_per_s: Option<u64>,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) floor_p50_us: Option<u32>,
 }
 
-impl Measured {
-    /// Computes the throughput and the latency percentiles of a run. `proposals` is the number of proposals that were answered in the time `elapsed`.
+impl Measurement {
     pub(crate) fn new(
         window: usize,
         bytes: usize,
         proposals: u64,
         elapsed: Duration,
         mut latencies_us: Vec<u32>,
-    ) -> Measured {
+    ) -> Measurement {
         latencies_us.sort_unstable();
-        let at = |thousandth: usize| {
-            let place = latencies_us.len() * thousandth / 1000;
-            latencies_us.get(place.min(latencies_us.len().saturating_sub(1))).copied().unwrap_or(0)
-        };
-        Measured {
+        let at = |permille| percentile(&latencies_us, permille);
+        Measurement {
             window,
             bytes,
             proposals_per_s: per_second(proposals, elapsed),
@@ -58,34 +54,36 @@ impl Measured {
         }
     }
 
-    /// Records the CPU time, the fsyncs and the written bytes of a benchmark run. Each argument is the sum over all measured processes.
-    #[allow(clippy::cast_precision_loss)] // The value is only reported.
+    /// Records resource usage, summed over all measured processes.
     pub(crate) fn set_totals(&mut self, cpu_us: u64, fsyncs: u64, bytes_written: u64) {
         self.cpu_us_per_proposal = cpu_us as f64 / self.proposals.max(1) as f64;
         (self.fsyncs, self.bytes_written) = (fsyncs, bytes_written);
     }
 
-    /// Adds the rate and the median latency of the floor (replication without consensus), for comparison.
-    pub(crate) fn with_floor(mut self, floor: &Measured) -> Measured {
+    pub(crate) fn with_floor(mut self, floor: &Measurement) -> Measurement {
         self.floor_per_s = Some(floor.proposals_per_s);
         self.floor_p50_us = Some(floor.p50_us);
         self
     }
 }
 
-/// The measurement with the median rate.
-pub(crate) fn median(mut measured: Vec<Measured>) -> Option<Measured> {
-    measured.sort_by_key(|measured| measured.proposals_per_s);
-    let middle = measured.len() / 2;
-    measured.into_iter().nth(middle)
+/// Returns the run with the median throughput.
+pub(crate) fn median(mut runs: Vec<Measurement>) -> Option<Measurement> {
+    runs.sort_by_key(|run| run.proposals_per_s);
+    let middle = runs.len() / 2;
+    runs.into_iter().nth(middle)
+}
+
+/// Returns a percentile, given in thousandths, of sorted samples; 0 if there are none.
+pub(crate) fn percentile(sorted: &[u32], permille: usize) -> u32 {
+    sorted.get(sorted.len() * permille / 1000).or(sorted.last()).copied().unwrap_or(0)
 }
 
 fn per_second(count: u64, elapsed: Duration) -> u64 {
     u64::try_from(u128::from(count) * 1_000_000 / elapsed.as_micros().max(1)).unwrap_or(u64::MAX)
 }
 
-/// Prints the header of the table.
-pub(crate) fn print_head() {
+pub(crate) fn print_header() {
     println!(
         "{:>6} {:>6} {:>12} {:>9} {:>9} {:>9} {:>9} {:>9} {:>12}   {:>12} {:>6} {:>6}",
         "window",
@@ -103,13 +101,13 @@ pub(crate) fn print_head() {
     );
 }
 
-/// Prints a benchmark result as a table row or as a JSON object.
-pub(crate) fn print(measured: &Measured, json: bool) -> anyhow::Result<()> {
+/// Prints a table row or a JSON object.
+pub(crate) fn print(measurement: &Measurement, json: bool) -> anyhow::Result<()> {
     if json {
-        println!("{}", serde_json::to_string(measured)?);
+        println!("{}", serde_json::to_string(measurement)?);
         return Ok(());
     }
-    let m = measured;
+    let m = measurement;
     let floor = match (m.floor_per_s, m.floor_p50_us) {
         (Some(per_s), Some(p50)) => format!(
             "{per_s:>12} {:>6.2} {:>6.2}",
@@ -133,21 +131,20 @@ pub(crate) fn print(measured: &Measured, json: bool) -> anyhow::Result<()> {
     Ok(())
 }
 
-#[allow(clippy::cast_precision_loss)] // The ratio is only printed.
-fn ratio(part: u64, whole: u64) -> f64 {
+pub(crate) fn ratio(part: u64, whole: u64) -> f64 {
     part as f64 / (whole.max(1)) as f64
 }
 
 #[cfg(test)]
 mod tests {
-    use super::Measured;
+    use super::Measurement;
     use std::time::Duration;
 
     #[test]
     fn percentiles_are_taken_from_the_sorted_latencies() {
-        let measured = Measured::new(1, 256, 1000, Duration::from_millis(500), (1..=1000).rev().collect());
-        assert_eq!((measured.p50_us, measured.p99_us, measured.p999_us), (501, 991, 1000));
-        assert_eq!(measured.proposals_per_s, 2000);
-        assert_eq!(Measured::new(1, 1, 0, Duration::ZERO, Vec::new()).p50_us, 0);
+        let measurement = Measurement::new(1, 256, 1000, Duration::from_millis(500), (1..=1000).rev().collect());
+        assert_eq!((measurement.p50_us, measurement.p99_us, measurement.p999_us), (501, 991, 1000));
+        assert_eq!(measurement.proposals_per_s, 2000);
+        assert_eq!(Measurement::new(1, 1, 0, Duration::ZERO, Vec::new()).p50_us, 0);
     }
 }

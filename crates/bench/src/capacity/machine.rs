@@ -10,21 +10,22 @@ use clap::Args;
 use quorate::{Context, EntryId, Index, Node, StateMachine, Term};
 use quorate_machine::{Command, Expect, Format, ProposeCommand, Registry, Reply, Trigger, parse};
 
-/// The flags of `quorate-bench machine`.
+use crate::harness::runtime;
+
 #[derive(Args, Clone)]
 pub(crate) struct MachineArgs {
-    /// The number of state machine instances to create.
+    /// Number of instances to create
     #[arg(long, default_value_t = 1_000_000)]
     instances: u64,
-    /// The number of timeouts that expire at the same time.
+    /// Number of timeouts that expire at the same time
     #[arg(long, default_value_t = 100_000)]
     timeouts: u64,
-    /// Where the node keeps its data while it runs.
+    /// Directory in which to create the nodes' temporary data
     #[arg(long, default_value = ".")]
     pub(crate) dir: PathBuf,
 }
 
-/// The definition of the measured machine: it has three context values, a guard and timeouts.
+/// A machine with three context fields, a guard and timeouts.
 const JOB: &str = r#"
 format = 1
 machine = "job"
@@ -48,20 +49,20 @@ onTimeout = "Queued"
 
 /// Measures the state machine (`Registry`) alone, without consensus, and then in a single node.
 pub(crate) fn measure(args: &MachineArgs, dir: &Path) -> Result<()> {
-    let mut stage = Stage { registry: Registry::new(), index: 0 };
-    stage.apply(define(JOB)?);
+    let mut standalone = Standalone { registry: Registry::new(), index: 0 };
+    standalone.apply(define(JOB)?);
     let before = memory_bytes()?;
-    let begin = Instant::now();
+    let started = Instant::now();
     for number in 0..args.instances {
-        stage.apply(create("job", number));
+        standalone.apply(create("job", number));
     }
-    let took = begin.elapsed();
+    let elapsed = started.elapsed();
     let memory = memory_bytes()?.saturating_sub(before);
     println!("{} instances with three values and a timeout", args.instances);
-    println!("{:>9} bytes of memory for each, {} by the own estimate", memory / args.instances, {
-        stage.registry.bytes() / args.instances
+    println!("{:>9} bytes of memory per instance (the registry estimates {})", memory / args.instances, {
+        standalone.registry.bytes() / args.instances
     });
-    println!("{:>9.2} us to create one", per_unit(took, args.instances));
+    println!("{:>9.2} us per creation", micros_each(elapsed, args.instances));
 
     let what = [("start", "with payload, guard, assignment and timeout"), ("stop", "with a timeout")];
     // The first round is a warm-up: it allocates the memory for the histories of the instances.
@@ -73,41 +74,41 @@ pub(crate) fn measure(args: &MachineArgs, dir: &Path) -> Result<()> {
             let proposals: Vec<Command> = (0..count)
                 .map(|number| propose(number.wrapping_mul(7_919) % args.instances, event, data))
                 .collect();
-            let begin = Instant::now();
+            let started = Instant::now();
             for proposal in proposals {
-                stage.apply(proposal);
+                standalone.apply(proposal);
             }
             if round == 1 {
-                println!("{:>9.2} us for a transition {what}", per_unit(begin.elapsed(), count));
+                println!("{:>9.2} us per transition {what}", micros_each(started.elapsed(), count));
             }
         }
     }
-    restart(&stage.registry)?;
-    drop(stage);
-    let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(2).enable_all().build()?;
+    restart(&standalone.registry)?;
+    drop(standalone);
+    let runtime = runtime()?;
     runtime.block_on(timeouts(args, dir))
 }
 
 /// Measures the time to write a snapshot of `registry` and to restore it, as a restart does.
 fn restart(registry: &Registry) -> Result<()> {
-    let begin = Instant::now();
+    let started = Instant::now();
     let write = registry.snapshot(registry.max_feature_level());
-    let pause = begin.elapsed();
+    let pause = started.elapsed();
     let mut bytes = Vec::new();
     write(&mut bytes)?;
-    let written = begin.elapsed();
-    let begin = Instant::now();
+    let written = started.elapsed();
+    let started = Instant::now();
     let mut restored = Registry::new();
     restored.restore(&mut &bytes[..])?;
-    let took = begin.elapsed();
-    ensure!(restored.instances() == registry.instances(), "the restored registry has all instances");
+    let elapsed = started.elapsed();
+    ensure!(restored.instances() == registry.instances(), "the restored registry is missing instances");
     println!(
         "{:>9.2} ms pause for a snapshot, {:.2} s to write its {} MB",
         pause.as_secs_f64() * 1e3,
         { written.as_secs_f64() },
         bytes.len() >> 20
     );
-    println!("{:>9.2} s to restore it", took.as_secs_f64());
+    println!("{:>9.2} s to restore it", elapsed.as_secs_f64());
     Ok(())
 }
 
@@ -142,18 +143,18 @@ async fn timeouts(args: &MachineArgs, dir: &Path) -> Result<()> {
     let mut latencies = [Vec::new(), Vec::new()];
     let mut waiting = args.timeouts;
     for event in ["start", "stop", "reset"].iter().cycle() {
-        let begin = Instant::now();
+        let started = Instant::now();
         let proposal =
             Command::Propose(ProposeCommand { machine: "lifecycle".into(), ..proposal(0, event, None) });
-        ensure!(matches!(node.propose(proposal).await?, Reply::Committed(_)), "the instance moves");
-        let took = begin.elapsed();
+        ensure!(matches!(node.propose(proposal).await?, Reply::Committed(_)), "the proposal was not committed");
+        let elapsed = started.elapsed();
         let queued =
             node.read_stale(|registry| registry.count("job").map(|count| count.states["Queued"])).await?;
-        let left = queued.value.context("the machine exists")?;
+        let left = queued.value.context("the machine is missing")?;
         if left < args.timeouts {
-            latencies[1].push(took);
+            latencies[1].push(elapsed);
         } else {
-            latencies[0].push(took);
+            latencies[0].push(elapsed);
         }
         if left == 0 {
             break;
@@ -161,12 +162,12 @@ async fn timeouts(args: &MachineArgs, dir: &Path) -> Result<()> {
         waiting = left;
     }
     node.stop().await?;
-    ensure!(waiting > 0 && !latencies[0].is_empty(), "the timeouts passed before the measurement began");
+    ensure!(waiting > 0 && !latencies[0].is_empty(), "the timeouts fired before the measurement began");
     for (latencies, when) in latencies.iter_mut().zip(["before", "while"]) {
         latencies.sort_unstable();
         let at = |share: usize| latencies[(latencies.len() - 1) * share / 100].as_secs_f64() * 1e3;
         println!(
-            "{:>9.2} ms for a proposal {when} {} timeouts pass; 99%: {:.2} ms ({} proposals)",
+            "{:>9.2} ms per proposal {when} {} timeouts fire; p99 {:.2} ms ({} proposals)",
             at(50),
             args.timeouts,
             at(99),
@@ -176,12 +177,13 @@ async fn timeouts(args: &MachineArgs, dir: &Path) -> Result<()> {
     Ok(())
 }
 
-struct Stage {
+/// A registry that is driven directly, without a node.
+struct Standalone {
     registry: Registry,
     index: u64,
 }
 
-impl Stage {
+impl Standalone {
     fn apply(&mut self, command: Command) {
         self.index += 1;
         let context = Context::new(
@@ -195,7 +197,7 @@ impl Stage {
 }
 
 fn define(text: &str) -> Result<Command> {
-    let definition = parse(text, Format::Toml).definition.context("the definition has a fault")?;
+    let definition = parse(text, Format::Toml).definition.context("the definition is invalid")?;
     Ok(Command::Define { canonical_json: definition.canonical_json().to_owned(), hash: definition.hash() })
 }
 
@@ -220,21 +222,20 @@ fn proposal(number: u64, event: &str, data: Option<&str>) -> ProposeCommand {
     }
 }
 
-/// The memory of this process that is in use, in bytes.
+/// Returns the resident memory of this process, in bytes.
 fn memory_bytes() -> Result<u64> {
     let pages = std::fs::read_to_string("/proc/self/statm")?;
     let resident: u64 = pages.split(' ').nth(1).context("statm has a second number")?.parse()?;
     Ok(resident * rustix::param::page_size() as u64)
 }
 
-#[allow(clippy::cast_precision_loss)] // The value is only reported.
-fn per_unit(took: Duration, count: u64) -> f64 {
-    took.as_secs_f64() * 1e6 / count as f64
+fn micros_each(elapsed: Duration, count: u64) -> f64 {
+    elapsed.as_secs_f64() * 1e6 / count as f64
 }
 
-/// The maximum number of transitions in one measurement. More would take longer and give the same result.
+/// More transitions would take longer and give the same result.
 const MAX_TRANSITIONS: u64 = 300_000;
-/// The time allowed for creating the state machine instances, in milliseconds. After this time, all their timeouts expire together.
+/// How long the instances have to be created before their timeouts expire.
 const PREPARATION_MS: u64 = 20_000;
 /// The number of state machine instances that are created concurrently.
 const CREATORS: u64 = 1_000;

@@ -1,35 +1,34 @@
-//! Measures how long commands wait while a snapshot copies the stored replies of client sessions.
+//! Measures the snapshot pause of a node that caches a million replies.
 
 use std::path::Path;
 
 use anyhow::{Context as _, Result};
 use quorate::{Config, Node, Proposal, RequestId};
 
+use crate::harness::{runtime};
 use crate::Load;
-use crate::harness::node::Tally;
+use crate::harness::node::CommandCounter;
 
-/// The number of requests in each session. It is below the limit of stored replies, so the session keeps all of them.
+/// Below the limit on cached replies, so that each session keeps all of them.
 const REQUESTS_PER_SESSION: u64 = 250_000;
-/// The number of client sessions that the benchmark fills with stored replies.
 const SESSIONS: u64 = 4;
 
-/// Measures how long snapshots pause a single node that stores up to a million replies. Four client sessions send requests and
-/// never acknowledge the replies, so the node must keep them all.
+/// The sessions never acknowledge a reply, so the node must keep them all.
 pub(crate) fn measure(load: &Load, dir: &Path) -> Result<()> {
-    let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(2).enable_all().build()?;
+    let runtime = runtime()?;
     runtime.block_on(async {
         let mut config = Config::default();
         config.min_snapshot_log_bytes = 16 << 20;
-        let node = Node::builder(dir).config(config).start(Tally::default()).await?;
+        let node = Node::builder(dir).config(config).start(CommandCounter::default()).await?;
         node.ready().await?;
         for session in 1..=SESSIONS {
             node.open_session(u128::from(session)).await?;
             fill(&node, load, session).await?;
             let pauses = node.metrics().snapshot_pause;
             let longest = pauses.buckets.iter().rposition(|count| *count > 0);
-            // The histogram of snapshot pauses has power-of-two buckets, so the longest pause is known only within a factor of two.
+            // The buckets are powers of two, so the maximum is only known within a factor of two.
             println!(
-                "{:>9} replies kept: {} snapshots, {} us in the mean, the longest below {} us",
+                "{:>9} cached replies: {} snapshots, mean pause {} us, maximum below {} us",
                 session * REQUESTS_PER_SESSION,
                 pauses.count(),
                 pauses.sum_us / pauses.count().max(1),
@@ -42,7 +41,7 @@ pub(crate) fn measure(load: &Load, dir: &Path) -> Result<()> {
 }
 
 /// Sends all requests of a session, `window` of them at a time.
-async fn fill(node: &Node<Tally>, load: &Load, session: u64) -> Result<()> {
+async fn fill(node: &Node<CommandCounter>, load: &Load, session: u64) -> Result<()> {
     let window = load.window as u64;
     let tasks: Vec<_> = (0..window)
         .map(|first| {
@@ -60,7 +59,7 @@ async fn fill(node: &Node<Tally>, load: &Load, session: u64) -> Result<()> {
         })
         .collect();
     for task in tasks {
-        task.await.context("a client of the measurement panicked")??;
+        task.await.context("a caller panicked")??;
     }
     Ok(())
 }

@@ -14,19 +14,18 @@ use quorate_client::{Client, ClientConfig, Endpoint};
 use tokio::task::JoinSet;
 use tonic_prost::ProstCodec;
 
-use crate::harness::server;
-use crate::throughput::compare::{self, Stub};
+use crate::harness::{GrpcClient, grpc_client, runtime};
+use crate::harness::{etcd, server};
 
-/// The flags of `quorate-bench failover`.
 #[derive(clap::Args)]
 pub(crate) struct FailoverArgs {
-    /// How often each system loses its leader. Each round uses a new cluster.
+    /// Number of failovers per system, each in a new cluster
     #[arg(long, default_value_t = 10, value_parser = clap::value_parser!(u32).range(1..))]
     rounds: u32,
-    /// Restart a follower first, and kill the leader as soon as that follower serves writes again.
+    /// Restart a follower first, and kill the leader as soon as that follower serves writes again
     #[arg(long)]
     after_restart: bool,
-    /// Where the nodes keep their data while they run.
+    /// Directory in which to create the nodes' temporary data
     #[arg(long, default_value = ".")]
     pub(crate) dir: PathBuf,
 }
@@ -36,7 +35,7 @@ pub(crate) fn measure(args: &FailoverArgs, dir: &Path) -> Result<()> {
     let version = Command::new("etcd").arg("--version").output();
     let version = version.context("running etcd (Debian: apt install etcd-server)")?.stdout;
     println!("{}", String::from_utf8_lossy(&version).lines().next().unwrap_or_default());
-    let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(2).enable_all().build()?;
+    let runtime = runtime()?;
     let (mut quorate, mut etcd) = (Vec::new(), Vec::new());
     println!("| round | Quorate | etcd |\n|---|---|---|");
     for round in 1..=args.rounds {
@@ -61,11 +60,11 @@ pub(crate) fn measure(args: &FailoverArgs, dir: &Path) -> Result<()> {
 async fn write_gap(system: System, after_restart: bool, dir: &Path) -> Result<Duration> {
     let commands = match system {
         System::Quorate => server::commands(dir, None, &|peer| Ok(peer.to_owned()))?,
-        System::Etcd => compare::etcd_commands(dir)?,
+        System::Etcd => etcd::commands(dir)?,
     };
     let (commands, addresses): (Vec<_>, Vec<_>) = commands.into_iter().unzip();
     let mut nodes = commands.into_iter().map(Node::start).collect::<Result<Vec<_>>>()?;
-    let stubs = addresses.iter().map(|address| compare::stub(address)).collect::<Result<Vec<_>>>()?;
+    let stubs = addresses.iter().map(|address| grpc_client(address)).collect::<Result<Vec<_>>>()?;
     // The random part keeps the kill from always hitting the same phase of the heartbeat.
     write_for(system, &stubs, WARM_UP + Duration::from_millis(fastrand::u64(..500))).await?;
     if after_restart {
@@ -91,12 +90,12 @@ async fn write_gap(system: System, after_restart: bool, dir: &Path) -> Result<Du
 
 /// Starts a write every `WRITE_EVERY`, at each stub in turn. Returns at the first acknowledgement that
 /// comes at least `duration` after the very first one.
-async fn write_for(system: System, stubs: &[Stub], duration: Duration) -> Result<()> {
-    let (begin, mut first_acknowledged) = (Instant::now(), None);
+async fn write_for(system: System, stubs: &[GrpcClient], duration: Duration) -> Result<()> {
+    let (started, mut first_acknowledged) = (Instant::now(), None);
     let (mut writes, mut last_error) = (JoinSet::new(), "none".to_owned());
     let mut interval = tokio::time::interval(WRITE_EVERY);
     let mut stubs = stubs.iter().cycle();
-    while begin.elapsed() < duration + TIMEOUT {
+    while started.elapsed() < duration + TIMEOUT {
         tokio::select! {
             _ = interval.tick() => {
                 writes.spawn(system.write(stubs.next().context("a node to write to")?.clone()));
@@ -118,9 +117,9 @@ enum System {
 }
 
 impl System {
-    async fn write(self, mut stub: Stub) -> Result<()> {
+    async fn write(self, mut stub: GrpcClient) -> Result<()> {
         if let System::Etcd = self {
-            return compare::etcd_put(stub).await;
+            return etcd::put(stub).await;
         }
         stub.ready().await.context("the connection to Quorate")?;
         let create =
@@ -134,11 +133,11 @@ impl System {
     /// The position of the leader in `addresses`.
     async fn leader(self, addresses: &[String]) -> Result<usize> {
         if let System::Etcd = self {
-            let leader = compare::leader(addresses).await?;
-            return addresses.iter().position(|address| *address == leader).context("a member leads");
+            let leader = etcd::leader(addresses).await?;
+            return addresses.iter().position(|address| *address == leader).context("the leader is not a member");
         }
         let client = Client::new(ClientConfig::new(Endpoint::parse_list(&addresses.join(","))?))?;
-        Ok(usize::try_from(client.cluster().await?.leader.context("a leader")?)? - 1)
+        Ok(usize::try_from(client.cluster().await?.leader.context("no leader")?)? - 1)
     }
 }
 
@@ -165,7 +164,7 @@ impl Node {
 
 impl Drop for Node {
     fn drop(&mut self) {
-        // The process may have ended already.
+        // The process may have exited already.
         let _ = self.kill();
     }
 }

@@ -2,6 +2,7 @@
 
 pub(crate) mod failover;
 pub(crate) mod paused_leader;
-pub(crate) mod pressure;
+pub(crate) mod overload;
+pub(crate) mod slow_follower;
 pub(crate) mod resets;
 pub(crate) mod slow_clients;

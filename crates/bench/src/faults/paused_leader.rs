@@ -16,21 +16,21 @@ use rustix::process::Signal;
 use serde_json::{Value, json};
 use tokio::runtime::Runtime;
 
+use crate::harness::{runtime};
 use crate::Load;
-use crate::faults::pressure::signal;
+use crate::harness::process::signal;
 use crate::harness::process::Process;
-use crate::harness::server::Cluster;
+use crate::harness::server::ServerCluster;
 
-/// The flags of `quorate-bench paused-leader`.
 #[derive(clap::Args)]
 pub(crate) struct PausedLeaderArgs {
-    /// How often the leader is paused. Each round uses a new cluster.
+    /// Number of pauses, each in a new cluster
     #[arg(long, default_value_t = 10, value_parser = clap::value_parser!(u32).range(1..))]
     rounds: u32,
-    /// The directory with the Python and TypeScript clients.
+    /// Directory with the Python and TypeScript clients
     #[arg(long, default_value = "clients")]
     clients: PathBuf,
-    /// Where the nodes keep their data while they run.
+    /// Directory in which to create the nodes' temporary data
     #[arg(long, default_value = ".")]
     pub(crate) dir: PathBuf,
 }
@@ -40,12 +40,12 @@ const LANGUAGES: [&str; 3] = ["Rust", "Python", "TypeScript"];
 const WARM_UP: Duration = Duration::from_secs(1);
 /// The clients start writes for this long after the pause. It covers the time at which they try the paused node again.
 const OBSERVED: Duration = Duration::from_secs(9);
-/// The pause between two writes of a client, which leaves the CPU to the servers.
+/// The delay between two writes of a client, which leaves the CPU to the servers.
 const THINK_TIME: Duration = Duration::from_millis(5);
 
 /// Runs the rounds, and prints the longest gap of each client.
 pub(crate) fn measure(args: &PausedLeaderArgs, dir: &Path) -> Result<()> {
-    let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(2).enable_all().build()?;
+    let runtime = runtime()?;
     let columns = LANGUAGES.map(|language| format!("{language} | {language}, followers only"));
     println!("| round | {} |\n|{}", columns.join(" | "), "---|".repeat(7));
     let print = |name: &str, gaps: &[Duration]| {
@@ -65,18 +65,8 @@ pub(crate) fn measure(args: &PausedLeaderArgs, dir: &Path) -> Result<()> {
 }
 
 fn run_round(args: &PausedLeaderArgs, runtime: &Runtime, dir: &Path) -> Result<Vec<Duration>> {
-    let load = Load {
-        window: 0,
-        bytes: 0,
-        seconds: 0.0,
-        sweep: false,
-        json: false,
-        dir: dir.to_owned(),
-        production: false,
-        batch: None,
-        no_floor: true,
-    };
-    let cluster = runtime.block_on(Cluster::start(&load, 0, dir))?;
+    let load = Load::default();
+    let cluster = runtime.block_on(ServerCluster::start(&load, 0, dir))?;
     let (leader, pid) = runtime.block_on(cluster.leader())?;
     let mut followers = cluster.addresses.clone();
     followers.remove(leader);
@@ -115,9 +105,9 @@ impl Writer {
             _ => return Ok(Writer::Rust(Client::new(ClientConfig::new(Endpoint::parse_list(endpoints)?))?)),
         };
         let script = clients.join(script);
-        ensure!(script.exists(), "there is no {}: set --clients", script.display());
+        ensure!(script.exists(), "{} does not exist: set --clients", script.display());
         let mut driver = Process::start(Command::new(program).arg(script))?;
-        driver.ask(&json!({ "call": "connect", "endpoints": endpoints }).to_string())?;
+        driver.request(&json!({ "call": "connect", "endpoints": endpoints }).to_string())?;
         Ok(Writer::Driver(driver))
     }
 
@@ -134,7 +124,7 @@ impl Writer {
                 }
                 Writer::Driver(driver) => {
                     let call = json!({ "call": "create", "machine": "lifecycle", "id": id });
-                    serde_json::from_str::<Value>(&driver.ask(&call.to_string())?)?
+                    serde_json::from_str::<Value>(&driver.request(&call.to_string())?)?
                 }
             };
             ensure!(outcome["result"]["outcome"] == "created", "{outcome}");

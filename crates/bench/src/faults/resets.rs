@@ -11,25 +11,25 @@ use anyhow::{Result, ensure};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::oneshot;
 
-use crate::harness::server::Cluster;
+use crate::harness::{runtime};
+use crate::harness::server::ServerCluster;
 use crate::{Load, report};
 
-/// The flags of `quorate-bench resets`.
 #[derive(clap::Args)]
 pub(crate) struct ResetsArgs {
     #[command(flatten)]
     pub(crate) load: Load,
-    /// The mean time between two resets, in milliseconds.
+    /// Mean time between resets, in milliseconds
     #[arg(long, default_value_t = 100, value_parser = clap::value_parser!(u64).range(1..=3_600_000))]
     every_ms: u64,
 }
 
 /// Prints throughput and latency, and the numbers of resets and elections.
 pub(crate) fn measure(args: &ResetsArgs, dir: &Path) -> Result<()> {
-    let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(2).enable_all().build()?;
+    let runtime = runtime()?;
     runtime.block_on(async {
         let (load, proxies) = (&args.load, Proxies::default());
-        let cluster = Cluster::start_routed(load, load.window, dir, &|peer| proxies.start(peer)).await?;
+        let cluster = ServerCluster::start_routed(load, load.window, dir, &|peer| proxies.start(peer)).await?;
         let (term, mut resets) = (cluster.term().await?, 0u64);
         let resetting = async {
             loop {
@@ -37,8 +37,8 @@ pub(crate) fn measure(args: &ResetsArgs, dir: &Path) -> Result<()> {
                 resets += u64::from(proxies.reset_one());
             }
         };
-        let measured = tokio::select! {
-            measured = cluster.measure(load) => measured?,
+        let measurement = tokio::select! {
+            measurement = cluster.measure(load) => measurement?,
             never = resetting => never,
         };
         let elections = cluster.term().await? - term;
@@ -46,9 +46,9 @@ pub(crate) fn measure(args: &ResetsArgs, dir: &Path) -> Result<()> {
             println!("{}", serde_json::json!({ "resets": resets, "elections": elections }));
         } else {
             println!("{resets} connections reset in {} s, {elections} elections", load.seconds);
-            report::print_head();
+            report::print_header();
         }
-        report::print(&measured, load.json)?;
+        report::print(&measurement, load.json)?;
         ensure!(resets > 0, "no connection was reset: raise --seconds");
         ensure!(elections == 0, "the term rose by {elections}");
         Ok(())
@@ -94,6 +94,6 @@ impl Proxies {
     fn reset_one(&self) -> bool {
         let mut open = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         open.retain(|reset| !reset.is_closed());
-        fastrand::choice(0..open.len()).is_some_and(|place| open.swap_remove(place).send(()).is_ok())
+        fastrand::choice(0..open.len()).is_some_and(|index| open.swap_remove(index).send(()).is_ok())
     }
 }

@@ -1,4 +1,4 @@
-//! Measures the loss of proposal throughput caused by slow clients or by readers of the change feed.
+//! Measures how much slow clients or change feed readers lower throughput.
 
 use std::path::Path;
 use std::sync::Arc;
@@ -13,26 +13,27 @@ use tokio::task::JoinSet;
 use tokio_rustls::TlsConnector;
 use tokio_rustls::rustls::pki_types::ServerName;
 
+use crate::harness::{runtime};
 use crate::Load;
-use crate::harness::server::Cluster;
+use crate::harness::server::ServerCluster;
 
-/// The number of clients that send a request byte by byte. Also the number of readers of the change feed.
-const SLOW: usize = 1_000;
+/// The number of slow clients, and of change feed readers.
+const EXTRA_CLIENTS: usize = 1_000;
 /// The number of clients that never finish their TLS handshake.
 const HALF_OPEN: usize = 200;
 /// The number of pairs of measurements: one without the slow clients or feed readers, and one with them.
 const PAIRS: usize = 10;
-/// The pause of a slow client before it sends the next byte, and before it reconnects.
+/// How long a slow client waits between bytes, and before it reconnects.
 const PAUSE: Duration = Duration::from_secs(1);
-/// How long to wait for the slow clients or feed readers to connect, before a measurement begins.
+/// How long the extra clients get to connect before a measurement starts.
 const CONNECT_TIME: Duration = Duration::from_secs(3);
 
 /// Measures the throughput with and without slow clients. Prints the rates and their median ratio.
 pub(crate) fn measure(load: &Load, dir: &Path) -> Result<()> {
     let load = &Load { production: true, ..load.clone() };
-    let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(2).enable_all().build()?;
+    let runtime = runtime()?;
     runtime.block_on(async {
-        let cluster = Cluster::start(load, load.window, dir).await?;
+        let cluster = ServerCluster::start(load, load.window, dir).await?;
         let tls = ClientTls::open(&dir.join("certs/client"))?;
         pairs(&cluster, load, "slow clients", |open| slow_clients(&cluster.addresses, &tls, open)).await
     })
@@ -40,17 +41,16 @@ pub(crate) fn measure(load: &Load, dir: &Path) -> Result<()> {
 
 /// Measures the throughput with and without readers of the change feed. Each reader follows one instance.
 pub(crate) fn measure_watchers(load: &Load, dir: &Path) -> Result<()> {
-    let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(2).enable_all().build()?;
+    let runtime = runtime()?;
     runtime.block_on(async {
-        let cluster = Cluster::start(load, load.window, dir).await?;
+        let cluster = ServerCluster::start(load, load.window, dir).await?;
         pairs(&cluster, load, "watchers", |open| watchers(&cluster.addresses, open)).await
     })
 }
 
-/// Measures the throughput alternately without and with extra clients, which the closure `start` connects. Prints both rates of
-/// each pair, and the median of their ratios.
+/// Alternates between runs without and with the extra clients that `start` connects. Prints each pair, and the median ratio.
 async fn pairs(
-    cluster: &Cluster,
+    cluster: &ServerCluster,
     load: &Load,
     others: &str,
     start: impl Fn(&Arc<AtomicUsize>) -> JoinSet<()>,
@@ -68,14 +68,14 @@ async fn pairs(
     }
     ratios.sort_by(f64::total_cmp);
     let median = f64::midpoint(ratios[PAIRS / 2 - 1], ratios[PAIRS / 2]);
-    println!("median of the ratios: {median:.3}; leader changes: {}", cluster.term().await? - term);
+    println!("median ratio: {median:.3}; leader changes: {}", cluster.term().await? - term);
     Ok(())
 }
 
 /// Connects readers of the change feed, which stay connected until the result is dropped. Each reader watches a different state
 /// machine instance. Some of these instances may not exist.
 fn watchers(addresses: &[String], open: &Arc<AtomicUsize>) -> JoinSet<()> {
-    let readers = (0..SLOW).zip(addresses.iter().cycle());
+    let readers = (0..EXTRA_CLIENTS).zip(addresses.iter().cycle());
     readers
         .map(|(number, address)| {
             let (address, open) = (address.clone(), Arc::clone(open));
@@ -83,7 +83,7 @@ fn watchers(addresses: &[String], open: &Arc<AtomicUsize>) -> JoinSet<()> {
                 let path = format!("/v1/watch?machine=lifecycle&id=bench-{number}");
                 let request = format!("GET {path} HTTP/1.1\r\nhost: localhost\r\n\r\n");
                 let Ok(mut stream) = TcpStream::connect(address).await else { return };
-                let _counted = Counted::new(&open);
+                let _guard = ConnectionGuard::new(&open);
                 let _ = stream.write_all(request.as_bytes()).await;
                 let mut part = vec![0; 4_096];
                 while stream.read(&mut part).await.is_ok_and(|len| len > 0) {}
@@ -95,14 +95,14 @@ fn watchers(addresses: &[String], open: &Arc<AtomicUsize>) -> JoinSet<()> {
 /// Connects the slow clients, and keeps them connected until the result is dropped. `open` counts their connections.
 fn slow_clients(addresses: &[String], tls: &ClientTls, open: &Arc<AtomicUsize>) -> JoinSet<()> {
     let connector = TlsConnector::from(Arc::new(tls.config()));
-    let clients = (0..SLOW + HALF_OPEN).zip(addresses.iter().cycle());
+    let clients = (0..EXTRA_CLIENTS + HALF_OPEN).zip(addresses.iter().cycle());
     clients
         .map(|(number, address)| {
             let (connector, address, open) = (connector.clone(), address.clone(), Arc::clone(open));
             async move {
                 loop {
                     // Errors are ignored: a server may refuse or close the connection of a slow client at any time.
-                    let _ = if number < SLOW {
+                    let _ = if number < EXTRA_CLIENTS {
                         send_slowly(&connector, &address, &open).await
                     } else {
                         half_open(&address, &open).await
@@ -118,7 +118,7 @@ fn slow_clients(addresses: &[String], tls: &ClientTls, open: &Arc<AtomicUsize>) 
 async fn send_slowly(connector: &TlsConnector, address: &str, open: &AtomicUsize) -> Result<()> {
     let tcp = TcpStream::connect(address).await?;
     let mut stream = connector.connect(ServerName::try_from("localhost")?, tcp).await?;
-    let _counted = Counted::new(open);
+    let _guard = ConnectionGuard::new(open);
     for byte in b"GET /v1/cluster HTTP/1.1\r\nhost: localhost\r\n".iter().chain(std::iter::repeat(&b'x')) {
         stream.write_all(&[*byte]).await?;
         stream.flush().await?;
@@ -130,24 +130,24 @@ async fn send_slowly(connector: &TlsConnector, address: &str, open: &AtomicUsize
 /// Begins a TLS handshake, and waits until the server ends the connection.
 async fn half_open(address: &str, open: &AtomicUsize) -> Result<()> {
     let mut tcp = TcpStream::connect(address).await?;
-    let _counted = Counted::new(open);
+    let _guard = ConnectionGuard::new(open);
     // Announce a TLS `ClientHello` of 512 bytes, but send only its first byte.
     tcp.write_all(&[22, 3, 1, 2, 0, 1]).await?;
     tcp.read_u8().await?;
     Ok(())
 }
 
-/// A guard that adds one to the counter of open connections until it is dropped.
-struct Counted<'a>(&'a AtomicUsize);
+/// Counts a connection as open until it is dropped.
+struct ConnectionGuard<'a>(&'a AtomicUsize);
 
-impl<'a> Counted<'a> {
-    fn new(open: &'a AtomicUsize) -> Counted<'a> {
+impl<'a> ConnectionGuard<'a> {
+    fn new(open: &'a AtomicUsize) -> ConnectionGuard<'a> {
         open.fetch_add(1, Ordering::Relaxed);
-        Counted(open)
+        ConnectionGuard(open)
     }
 }
 
-impl Drop for Counted<'_> {
+impl Drop for ConnectionGuard<'_> {
     fn drop(&mut self) {
         self.0.fetch_sub(1, Ordering::Relaxed);
     }

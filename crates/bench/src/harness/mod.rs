@@ -1,8 +1,53 @@
 //! Starts the clusters under test and generates load on them.
 
 pub(crate) mod embedded;
+pub(crate) mod etcd;
 pub(crate) mod node;
 pub(crate) mod process;
 pub(crate) mod production;
 pub(crate) mod server;
 pub(crate) mod slow_link;
+
+use std::io;
+use std::time::Duration;
+
+use anyhow::{Context, Result};
+use hyper_util::client::legacy::Client;
+use hyper_util::client::legacy::connect::HttpConnector;
+use hyper_util::rt::TokioExecutor;
+use tokio::runtime::{self, Runtime};
+use tokio::task::JoinHandle;
+use tonic::client::Grpc;
+use tonic::codegen::http::Uri;
+
+/// A gRPC client that is not tied to any service.
+pub(crate) type GrpcClient = Grpc<Client<HttpConnector, tonic::body::Body>>;
+
+pub(crate) fn grpc_client(address: &str) -> Result<GrpcClient> {
+    let mut connector = HttpConnector::new();
+    connector.set_nodelay(true);
+    let client = Client::builder(TokioExecutor::new()).http2_only(true).build(connector);
+    Ok(Grpc::with_origin(client, format!("http://{address}").parse::<Uri>()?))
+}
+
+/// Creates the runtime for a load generator. Its size is fixed, so that results are comparable between hosts.
+pub(crate) fn runtime() -> io::Result<Runtime> {
+    runtime::Builder::new_multi_thread().worker_threads(2).enable_all().build()
+}
+
+/// Converts a latency to the unit in which samples are stored.
+pub(crate) fn micros(latency: Duration) -> u32 {
+    u32::try_from(latency.as_micros()).unwrap_or(u32::MAX)
+}
+
+/// Waits for the callers of a closed loop, and concatenates their latency samples.
+pub(crate) async fn collect_latencies<E>(callers: Vec<JoinHandle<Result<Vec<u32>, E>>>) -> Result<Vec<u32>>
+where
+    anyhow::Error: From<E>,
+{
+    let mut latencies = Vec::new();
+    for caller in callers {
+        latencies.extend(caller.await.context("a caller panicked")??);
+    }
+    Ok(latencies)
+}

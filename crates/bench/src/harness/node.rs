@@ -1,5 +1,4 @@
-//! A child process of the `embedded` benchmark: one node with a state machine that counts commands. On request of the parent
-//! process, it generates load or reports its metrics. Requests come on standard input, answers go to standard output.
+//! The child process of an embedded cluster: one node that generates load and reports results when its parent asks on stdin.
 
 use std::io::{BufRead, Read};
 use std::path::PathBuf;
@@ -11,9 +10,10 @@ use quorate::{Config, Context, Node, NodeId, Proposal, ProposeError, ReadMode, S
 use quorate_tls::Tls;
 use tokio::sync::broadcast::error::RecvError;
 
-use crate::faults::pressure::Overloaded;
+use crate::harness::{collect_latencies, micros, runtime};
+use crate::faults::overload::OverloadReport;
 use crate::harness::production::{TRACED_ONE_IN, TRACEPARENT};
-use crate::report::Measured;
+use crate::report::Measurement;
 
 #[derive(clap::Args)]
 pub(crate) struct NodeArgs {
@@ -33,19 +33,19 @@ pub(crate) struct NodeArgs {
     /// How reads are confirmed: `round` or `lease`.
     #[arg(long, default_value = "round")]
     reads: String,
-    /// The directory with the certificates of all nodes. If given, the node uses TLS and traces one of 100 proposals.
+    /// The directory with the certificates of all nodes. Enables TLS and tracing.
     #[arg(long)]
     production: Option<PathBuf>,
 }
 
-/// The state machine of the measurement: counts commands and the bytes in them.
+/// Counts commands and their bytes.
 #[derive(Default)]
-pub(crate) struct Tally {
+pub(crate) struct CommandCounter {
     commands: u64,
     bytes: u64,
 }
 
-impl StateMachine for Tally {
+impl StateMachine for CommandCounter {
     type Command = Vec<u8>;
     type Reply = u64;
 
@@ -68,9 +68,9 @@ impl StateMachine for Tally {
     }
 }
 
-/// The main loop of the process.
+/// Serves requests from stdin until it is told to stop.
 pub(crate) fn run(args: NodeArgs) -> Result<()> {
-    let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(2).enable_all().build()?;
+    let runtime = runtime()?;
     runtime.block_on(async {
         let members = (1..).map(NodeId::new).zip(args.peers);
         let builder = Node::builder(args.dir).id(NodeId::new(args.id)).cluster_token("bench").peers(members);
@@ -85,7 +85,7 @@ pub(crate) fn run(args: NodeArgs) -> Result<()> {
         let mut config = Config::default();
         config.priority = args.priority;
         config.read_mode = if args.reads == "lease" { ReadMode::Lease } else { ReadMode::ReadIndex };
-        let node = builder.config(config).start(Tally::default()).await?;
+        let node = builder.config(config).start(CommandCounter::default()).await?;
         if args.production.is_some() {
             let mut traces = node.traces();
             tokio::spawn(async move { while !matches!(traces.recv().await, Err(RecvError::Closed)) {} });
@@ -97,19 +97,19 @@ pub(crate) fn run(args: NodeArgs) -> Result<()> {
             let line = line?;
             match line.split(' ').collect::<Vec<_>>()[..] {
                 ["run", window, bytes, seconds] => {
-                    let measured =
+                    let measurement =
                         closed_loop(&node, window.parse()?, bytes.parse()?, seconds.parse()?, traced).await?;
-                    println!("{}", serde_json::to_string(&measured)?);
+                    println!("{}", serde_json::to_string(&measurement)?);
                 }
                 [verb @ ("read" | "read-stale"), window, seconds] => {
                     let stale = verb == "read-stale";
-                    let measured =
-                        closed_loop_of_reads(&node, stale, window.parse()?, seconds.parse()?).await?;
-                    println!("{}", serde_json::to_string(&measured)?);
+                    let measurement =
+                        read_loop(&node, stale, window.parse()?, seconds.parse()?).await?;
+                    println!("{}", serde_json::to_string(&measurement)?);
                 }
                 ["overload", callers, bytes, seconds] => {
-                    let met = overload(&node, callers.parse()?, bytes.parse()?, seconds.parse()?).await?;
-                    println!("{}", serde_json::to_string(&met)?);
+                    let report = overload(&node, callers.parse()?, bytes.parse()?, seconds.parse()?).await?;
+                    println!("{}", serde_json::to_string(&report)?);
                 }
                 ["settle"] => {
                     node.wait(|status| {
@@ -134,52 +134,52 @@ pub(crate) fn run(args: NodeArgs) -> Result<()> {
     })
 }
 
-/// Runs `callers` that propose without pause for `seconds`. A refused caller retries a moment later.
-async fn overload(node: &Node<Tally>, callers: usize, bytes: usize, seconds: f64) -> Result<Overloaded> {
+/// Proposes from `callers` tasks for `seconds`, and records the latency of each rejection.
+async fn overload(node: &Node<CommandCounter>, callers: usize, bytes: usize, seconds: f64) -> Result<OverloadReport> {
     let end = Instant::now() + Duration::from_secs_f64(seconds);
     let tasks: Vec<_> = (0..callers)
         .map(|_| {
             let node = node.clone();
             tokio::spawn(async move {
-                let (mut answered, mut refusals) = (0, Vec::new());
+                let (mut applied, mut rejections) = (0, Vec::new());
                 while Instant::now() < end {
                     let since = Instant::now();
                     match node.propose(vec![7_u8; bytes]).await {
-                        Ok(_) => answered += 1,
+                        Ok(_) => applied += 1,
                         Err(ProposeError::Overloaded) => {
-                            refusals.push(u32::try_from(since.elapsed().as_micros()).unwrap_or(u32::MAX));
-                            tokio::time::sleep(REFUSED_PAUSE).await;
+                            rejections.push(micros(since.elapsed()));
+                            tokio::time::sleep(OVERLOAD_BACKOFF).await;
                         }
                         Err(error) => return Err(error),
                     }
                 }
-                Ok((answered, refusals))
+                Ok((applied, rejections))
             })
         })
         .collect();
-    let (mut answered, mut refusals) = (0_u64, Vec::new());
+    let (mut applied, mut rejections) = (0_u64, Vec::new());
     for task in tasks {
-        let (of_one, refused) = task.await.context("a client of the measurement panicked")??;
-        answered += of_one;
-        refusals.extend(refused);
+        let (count, rejected) = task.await.context("a caller panicked")??;
+        applied += count;
+        rejections.extend(rejected);
     }
-    Ok(Overloaded::new(answered, refusals))
+    Ok(OverloadReport::new(applied, rejections))
 }
 
-/// How long a caller waits before it retries a proposal that was refused as `Overloaded`.
-const REFUSED_PAUSE: Duration = Duration::from_millis(100);
+/// How long a caller backs off after `Overloaded`.
+const OVERLOAD_BACKOFF: Duration = Duration::from_millis(100);
 
-/// Sends proposals for the given number of seconds. The argument `window` is the number of proposals to keep in flight.
+/// Keeps `window` proposals in flight for `seconds`.
 async fn closed_loop(
-    node: &Node<Tally>,
+    node: &Node<CommandCounter>,
     window: usize,
     bytes: usize,
     seconds: f64,
     traced: bool,
-) -> Result<Measured> {
+) -> Result<Measurement> {
     let command = Arc::new(vec![7_u8; bytes]);
-    let begin = Instant::now();
-    let end = begin + Duration::from_secs_f64(seconds);
+    let started = Instant::now();
+    let end = started + Duration::from_secs_f64(seconds);
     let tasks: Vec<_> = (0..window)
         .map(|_| {
             let (node, command) = (node.clone(), Arc::clone(&command));
@@ -193,29 +193,26 @@ async fn closed_loop(
                     }
                     node.propose_with(proposal).await?;
                     let now = Instant::now();
-                    latencies.push(u32::try_from((now - since).as_micros()).unwrap_or(u32::MAX));
+                    latencies.push(micros(now - since));
                     since = now;
                 }
                 Ok::<_, quorate::ProposeError>(latencies)
             })
         })
         .collect();
-    let mut latencies = Vec::new();
-    for task in tasks {
-        latencies.extend(task.await.context("a client of the measurement panicked")??);
-    }
-    Ok(Measured::new(window, bytes, latencies.len() as u64, begin.elapsed(), latencies))
+    let latencies = collect_latencies(tasks).await?;
+    Ok(Measurement::new(window, bytes, latencies.len() as u64, started.elapsed(), latencies))
 }
 
-/// Measures reads for the given number of seconds. `window` is the number of concurrent reads. The reads are linearizable unless `stale` is true.
-async fn closed_loop_of_reads(
-    node: &Node<Tally>,
+/// Keeps `window` reads in flight for `seconds`.
+async fn read_loop(
+    node: &Node<CommandCounter>,
     stale: bool,
     window: usize,
     seconds: f64,
-) -> Result<Measured> {
-    let begin = Instant::now();
-    let end = begin + Duration::from_secs_f64(seconds);
+) -> Result<Measurement> {
+    let started = Instant::now();
+    let end = started + Duration::from_secs_f64(seconds);
     let tasks: Vec<_> = (0..window)
         .map(|_| {
             let node = node.clone();
@@ -224,21 +221,18 @@ async fn closed_loop_of_reads(
                 let mut since = Instant::now();
                 while since < end {
                     if stale {
-                        node.read_stale(|tally: &Tally| tally.commands).await?;
+                        node.read_stale(|counter: &CommandCounter| counter.commands).await?;
                     } else {
-                        node.read(|tally: &Tally| tally.commands).await?;
+                        node.read(|counter: &CommandCounter| counter.commands).await?;
                     }
                     let now = Instant::now();
-                    latencies.push(u32::try_from((now - since).as_micros()).unwrap_or(u32::MAX));
+                    latencies.push(micros(now - since));
                     since = now;
                 }
                 Ok::<_, quorate::ReadError>(latencies)
             })
         })
         .collect();
-    let mut latencies = Vec::new();
-    for task in tasks {
-        latencies.extend(task.await.context("a client of the measurement panicked")??);
-    }
-    Ok(Measured::new(window, 0, latencies.len() as u64, begin.elapsed(), latencies))
+    let latencies = collect_latencies(tasks).await?;
+    Ok(Measurement::new(window, 0, latencies.len() as u64, started.elapsed(), latencies))
 }

@@ -1,14 +1,13 @@
-//! The processes of a measurement: started, controlled through standard input and output, and always stopped at the
-//! end.
+//! Child processes that are controlled through stdin and stdout, and their resource usage.
 
 use std::io::{BufRead, BufReader, Write};
 use std::net::TcpListener;
-use std::path::{Path, PathBuf};
 use std::process::{Child, ChildStdin, ChildStdout, Command, Stdio};
 
 use anyhow::{Context, Result};
+use rustix::process::{Pid, Signal, kill_process};
 
-/// A child process that answers each line with a line. It is killed when this value is dropped.
+/// A child process that responds to each line with a line. Killed on drop.
 pub(crate) struct Process {
     child: Child,
     stdin: ChildStdin,
@@ -16,7 +15,6 @@ pub(crate) struct Process {
 }
 
 impl Process {
-    /// Spawns a child process with piped stdin and stdout.
     pub(crate) fn start(command: &mut Command) -> Result<Process> {
         let mut child = command
             .stdin(Stdio::piped())
@@ -28,36 +26,34 @@ impl Process {
         Ok(Process { child, stdin, stdout })
     }
 
-    /// Reads the next line from the stdout of the process.
     pub(crate) fn line(&mut self) -> Result<String> {
         let mut line = String::new();
         let len = self.stdout.read_line(&mut line)?;
-        anyhow::ensure!(len > 0, "a node of the measurement ended: see its message above");
+        anyhow::ensure!(len > 0, "a child process exited: see its output above");
         Ok(line.trim().to_string())
     }
 
-    /// Sends a line and returns the line that answers it.
-    pub(crate) fn ask(&mut self, line: &str) -> Result<String> {
+    /// Sends a line and returns the response.
+    pub(crate) fn request(&mut self, line: &str) -> Result<String> {
         writeln!(self.stdin, "{line}")?;
         self.line()
     }
 
-    /// The process id.
     pub(crate) fn pid(&self) -> u32 {
         self.child.id()
     }
 
-    /// The CPU time that the child process has used so far (user and system), in microseconds.
+    /// Returns the user and system CPU time so far, in microseconds.
     pub(crate) fn cpu_us(&self) -> Result<u64> {
         cpu_us(self.child.id())
     }
 
-    /// The highest resident memory of the process so far in KiB, from `/proc` (proc(5), `VmHWM`).
+    /// Returns the peak resident memory so far, in KiB.
     pub(crate) fn max_resident_kib(&self) -> Result<u64> {
         self.status_kib("VmHWM:")
     }
 
-    /// The current resident memory of the process in KiB (`VmRSS`).
+    /// Returns the current resident memory, in KiB.
     pub(crate) fn resident_kib(&self) -> Result<u64> {
         self.status_kib("VmRSS:")
     }
@@ -72,13 +68,13 @@ impl Process {
 
 impl Drop for Process {
     fn drop(&mut self) {
-        // The process may have ended already.
+        // The process may have exited already.
         let _ = self.child.kill();
         let _ = self.child.wait();
     }
 }
 
-/// Microseconds of processor time of a process, from `/proc` (proc(5), fields 14 and 15 of `stat`).
+/// Returns the CPU time of a process in microseconds, from fields 14 and 15 of `stat` in proc(5).
 pub(crate) fn cpu_us(pid: u32) -> Result<u64> {
     let stat = std::fs::read_to_string(format!("/proc/{pid}/stat"))?;
     let fields: Vec<&str> = stat.rsplit_once(')').context("a process name")?.1.split_whitespace().collect();
@@ -86,21 +82,17 @@ pub(crate) fn cpu_us(pid: u32) -> Result<u64> {
     Ok(ticks * 1_000_000 / TICKS_PER_SECOND)
 }
 
-/// The unit of processor time in `/proc`: 100 on every Linux that Rust supports (USER_HZ).
+/// `USER_HZ`, which is 100 on every Linux that Rust supports.
 const TICKS_PER_SECOND: u64 = 100;
 
-/// A new empty directory below `parent`, made absolute.
-pub(crate) fn fresh_dir(parent: &Path) -> Result<PathBuf> {
-    let parent =
-        std::fs::canonicalize(parent).with_context(|| format!("the directory {}", parent.display()))?;
-    let dir = parent.join(format!("quorate-bench-{}", std::process::id()));
-    std::fs::create_dir(&dir).with_context(|| format!("creating {}", dir.display()))?;
-    Ok(dir)
-}
-
-/// `count` addresses on loopback that were free a moment ago.
+/// Returns loopback addresses that were free a moment ago.
 pub(crate) fn free_addresses(count: usize) -> Result<Vec<String>> {
     let listeners: Vec<TcpListener> =
         (0..count).map(|_| TcpListener::bind("127.0.0.1:0")).collect::<Result<_, _>>()?;
     listeners.iter().map(|listener| Ok(listener.local_addr()?.to_string())).collect()
+}
+
+pub(crate) fn signal(pid: u32, signal: Signal) -> Result<()> {
+    let pid = i32::try_from(pid).ok().and_then(Pid::from_raw).context("invalid process id")?;
+    kill_process(pid, signal).context("cannot signal a node")
 }

@@ -1,4 +1,4 @@
-//! Helpers for `--production`, which measures with TLS on all connections and with tracing.
+//! Support for `--production`: certificates and a trace collector.
 
 use std::io::{Read, Write};
 use std::net::TcpListener;
@@ -9,12 +9,10 @@ use anyhow::Result;
 use quorate_tls::Holder;
 use quorate_tls::issue::{CertificateAuthority, valid_for};
 
-/// If tracing is on, one in every `TRACED_ONE_IN` proposals is traced.
 pub(crate) const TRACED_ONE_IN: usize = 100;
-/// The trace context of a traced proposal.
 pub(crate) const TRACEPARENT: &str = "00-0af7651916cd43dd8448eb211c80319c-b7ad6b7169203331-01";
 
-/// Makes certificates for the nodes 1 to 3 and for a client: the directories `node-1` and so on, and `client`.
+/// Issues certificates into the directories `node-1` to `node-3` and `client`.
 pub(crate) fn certificates(dir: &Path) -> Result<()> {
     let authority = CertificateAuthority::create(dir, "bench")?;
     let nodes = (1..=3).map(|id| (Holder::Node(id), format!("node-{id}")));
@@ -24,15 +22,14 @@ pub(crate) fn certificates(dir: &Path) -> Result<()> {
     Ok(())
 }
 
-/// Starts a collector of traces that accepts everything and keeps nothing. Returns its URL.
+/// Starts a trace collector that discards everything, and returns its URL.
 pub(crate) fn collector() -> Result<String> {
     let listener = TcpListener::bind("127.0.0.1:0")?;
     let url = format!("http://{}", listener.local_addr()?);
     std::thread::spawn(move || {
         for stream in listener.incoming() {
             let Ok(mut stream) = stream else { continue };
-            // The trace collector does not parse HTTP: it sends "200 OK" after every read from the socket. So each request gets
-            // at least one response.
+            // Responding after every read gives each request at least one response, without parsing HTTP.
             std::thread::spawn(move || {
                 let mut bytes = vec![0; 64 * 1024];
                 while stream.read(&mut bytes).is_ok_and(|count| count > 0) {

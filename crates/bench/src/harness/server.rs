@@ -1,5 +1,4 @@
-//! Measures three `quorate server` processes. The benchmark process sends proposals over HTTP with the client library. Each
-//! concurrent caller uses its own state machine instance.
+//! Three `quorate server` processes, and a load for them. Each concurrent caller has an instance of its own.
 
 use std::collections::VecDeque;
 use std::path::Path;
@@ -14,38 +13,36 @@ use quorate_api::proposal::Propose;
 use quorate_client::{Client, ClientConfig, Endpoint, WriteOptions};
 use quorate_tls::ClientTls;
 use tokio::sync::mpsc;
-use tokio::task::JoinHandle;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic_prost::ProstCodec;
 
+use crate::harness::{collect_latencies, grpc_client, micros, runtime};
 use crate::Load;
 use crate::harness::process::{cpu_us, free_addresses};
 use crate::harness::production::{self, TRACED_ONE_IN};
-use crate::report::Measured;
-use crate::throughput::compare;
+use crate::report::Measurement;
 
 /// The events of the built-in machine, which each client proposes in a cycle.
 const EVENTS: [&str; 3] = ["start", "stop", "reset"];
-/// The time limit for the start of the servers.
-const READY_WITHIN: Duration = Duration::from_secs(30);
+const STARTUP_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// A server process; killed when dropped.
 struct Server {
     child: Child,
-    /// A client that connects only to the server process in `child`.
+    /// Connects to this server only.
     client: Client,
 }
 
 impl Drop for Server {
     fn drop(&mut self) {
-        // The process may have ended already.
+        // The process may have exited already.
         let _ = self.child.kill();
         let _ = self.child.wait();
     }
 }
 
 /// Three running servers, with one state machine instance for each concurrent proposal.
-pub(crate) struct Cluster {
+pub(crate) struct ServerCluster {
     servers: Vec<Server>,
     /// The addresses on which the servers listen for clients.
     pub(crate) addresses: Vec<String>,
@@ -54,24 +51,24 @@ pub(crate) struct Cluster {
 }
 
 /// Measures a fresh cluster with `window` proposals in flight over HTTP.
-pub(crate) fn measure(load: &Load, window: usize, dir: &Path) -> Result<Measured> {
-    let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(2).enable_all().build()?;
-    runtime.block_on(async { Cluster::start(load, window, dir).await?.measure(load).await })
+pub(crate) fn measure(load: &Load, window: usize, dir: &Path) -> Result<Measurement> {
+    let runtime = runtime()?;
+    runtime.block_on(async { ServerCluster::start(load, window, dir).await?.measure(load).await })
 }
 
 /// Measures a fresh cluster with `window` proposals in flight on one gRPC stream.
-pub(crate) fn measure_stream(load: &Load, window: usize, dir: &Path) -> Result<Measured> {
-    let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(2).enable_all().build()?;
+pub(crate) fn measure_stream(load: &Load, window: usize, dir: &Path) -> Result<Measurement> {
+    let runtime = runtime()?;
     runtime.block_on(async {
-        let cluster = Cluster::start(load, window, dir).await?;
-        let leader = cluster.client.cluster().await?.leader.context("a leader")?;
+        let cluster = ServerCluster::start(load, window, dir).await?;
+        let leader = cluster.client.cluster().await?.leader.context("no leader")?;
         let address = &cluster.addresses[usize::try_from(leader)? - 1];
-        let (before, begin) = (cluster.totals().await?[0], Instant::now());
+        let (before, started) = (cluster.totals().await?[0], Instant::now());
         let latencies = stream(address, &cluster.ids, load).await?;
-        let (count, elapsed) = (latencies.len() as u64, begin.elapsed());
-        let mut measured = Measured::new(window, load.bytes, count, elapsed, latencies);
-        measured.set_totals(cluster.totals().await?[0] - before, 0, 0);
-        Ok(measured)
+        let (count, elapsed) = (latencies.len() as u64, started.elapsed());
+        let mut measurement = Measurement::new(window, load.bytes, count, elapsed, latencies);
+        measurement.set_totals(cluster.totals().await?[0] - before, 0, 0);
+        Ok(measurement)
     })
 }
 
@@ -80,28 +77,28 @@ async fn stream(address: &str, ids: &[String], load: &Load) -> Result<Vec<u32>> 
     let end = Instant::now() + Duration::from_secs_f64(load.seconds);
     let data = format!(r#"{{"filler":"{}"}}"#, "x".repeat(load.bytes.saturating_sub(64)));
     let (sender, lines) = mpsc::channel(ids.len() + 1);
-    let line = |place: usize| Line {
+    let line = |index: usize| Line {
         machine: "lifecycle".to_owned(),
-        id: ids[place % ids.len()].clone(),
-        event: Some(EVENTS[place / ids.len() % EVENTS.len()].to_owned()),
+        id: ids[index % ids.len()].clone(),
+        event: Some(EVENTS[index / ids.len() % EVENTS.len()].to_owned()),
         data: Some(data.clone()),
     };
     let mut sent = VecDeque::new();
-    for place in 0..ids.len() {
-        sender.send(line(place)).await?;
+    for index in 0..ids.len() {
+        sender.send(line(index)).await?;
         sent.push_back(Instant::now());
     }
-    let mut stub = compare::stub(address)?;
+    let mut stub = grpc_client(address)?;
     stub.ready().await.context("the connection")?;
     let path = "/quorate.v1.Quorate/ProposeAll".parse()?;
-    let codec = ProstCodec::<Line, Decided>::default();
-    let answers = stub.streaming(tonic::Request::new(ReceiverStream::new(lines)), path, codec).await?;
-    let (mut answers, mut latencies, mut sender) = (answers.into_inner(), Vec::new(), Some(sender));
+    let codec = ProstCodec::<Line, LineResponse>::default();
+    let responses = stub.streaming(tonic::Request::new(ReceiverStream::new(lines)), path, codec).await?;
+    let (mut responses, mut latencies, mut sender) = (responses.into_inner(), Vec::new(), Some(sender));
     let mut next = ids.len();
-    while let Some(answer) = answers.message().await? {
-        ensure!(answer.outcome == "committed" && answer.line == latencies.len() as u64 + 1, "{answer:?}");
-        let since = sent.pop_front().context("as many answers as lines")?;
-        latencies.push(u32::try_from(since.elapsed().as_micros()).unwrap_or(u32::MAX));
+    while let Some(response) = responses.message().await? {
+        ensure!(response.outcome == "committed" && response.line == latencies.len() as u64 + 1, "{response:?}");
+        let since = sent.pop_front().context("more responses than requests")?;
+        latencies.push(micros(since.elapsed()));
         if let Some(open) = sender.take_if(|_| Instant::now() < end) {
             open.send(line(next)).await?;
             sent.push_back(Instant::now());
@@ -110,7 +107,7 @@ async fn stream(address: &str, ids: &[String], load: &Load) -> Result<Vec<u32>> 
             sender = None;
         }
     }
-    ensure!(sent.is_empty(), "the stream ended with {} lines unanswered", sent.len());
+    ensure!(sent.is_empty(), "the stream ended with {} responses missing", sent.len());
     Ok(latencies)
 }
 
@@ -128,17 +125,17 @@ struct Line {
 }
 
 #[derive(Clone, PartialEq, prost::Message)]
-struct Decided {
+struct LineResponse {
     #[prost(string, tag = "1")]
     outcome: String,
     #[prost(uint64, tag = "22")]
     line: u64,
 }
 
-impl Cluster {
+impl ServerCluster {
     /// Starts the servers with their data in `dir`. With `load.production`, they use TLS with new certificates in `dir/certs`.
-    pub(crate) async fn start(load: &Load, window: usize, dir: &Path) -> Result<Cluster> {
-        Cluster::start_routed(load, window, dir, &|peer| Ok(peer.to_owned())).await
+    pub(crate) async fn start(load: &Load, window: usize, dir: &Path) -> Result<ServerCluster> {
+        ServerCluster::start_routed(load, window, dir, &|peer| Ok(peer.to_owned())).await
     }
 
     /// Like `start`, but the servers connect to each other at the addresses that `route` returns.
@@ -147,7 +144,7 @@ impl Cluster {
         window: usize,
         dir: &Path,
         route: &Route<'_>,
-    ) -> Result<Cluster> {
+    ) -> Result<ServerCluster> {
         let certificates = load.production.then(|| dir.join("certs"));
         let mut tls = None;
         if let Some(directory) = &certificates {
@@ -173,45 +170,45 @@ impl Cluster {
         }
         let client = client(&addresses.join(","))?;
         let ids = create(&client, window).await?;
-        Ok(Cluster { servers, addresses, client, ids })
+        Ok(ServerCluster { servers, addresses, client, ids })
     }
 
     /// The position of the leader in `addresses`, and its process id.
     pub(crate) async fn leader(&self) -> Result<(usize, u32)> {
-        let leader = usize::try_from(self.client.cluster().await?.leader.context("a leader")?)? - 1;
+        let leader = usize::try_from(self.client.cluster().await?.leader.context("no leader")?)? - 1;
         Ok((leader, self.servers[leader].child.id()))
     }
 
-    /// Sends proposals to all state machine instances without pause for `load.seconds`, and returns the results.
-    pub(crate) async fn measure(&self, load: &Load) -> Result<Measured> {
+    /// Keeps one proposal in flight per instance for `load.seconds`.
+    pub(crate) async fn measure(&self, load: &Load) -> Result<Measurement> {
         let before = self.totals().await?;
-        let begin = Instant::now();
+        let started = Instant::now();
         let scrapes = async {
             loop {
                 tokio::time::sleep(Duration::from_secs(1)).await;
                 for server in &self.servers {
-                    // Errors are ignored here: `totals` reads the metrics again after the run, and reports a failed server.
+                    // `totals` reports a failed server after the run.
                     let _ = server.client.metrics().await;
                 }
             }
         };
         let latencies = tokio::select! {
             latencies = self.propose(load) => latencies?,
-            () = scrapes, if load.production => unreachable!("it has no end"),
+            () = scrapes, if load.production => unreachable!("the loop is infinite"),
         };
-        let elapsed = begin.elapsed();
+        let elapsed = started.elapsed();
         let after = self.totals().await?;
         let (window, proposals) = (self.ids.len(), latencies.len() as u64);
-        let mut measured = Measured::new(window, load.bytes, proposals, elapsed, latencies);
+        let mut measurement = Measurement::new(window, load.bytes, proposals, elapsed, latencies);
         let [cpu_us, fsyncs, bytes_written] = std::array::from_fn(|n| after[n] - before[n]);
-        measured.set_totals(cpu_us, fsyncs, bytes_written);
-        Ok(measured)
+        measurement.set_totals(cpu_us, fsyncs, bytes_written);
+        Ok(measurement)
     }
 
     async fn propose(&self, load: &Load) -> Result<Vec<u32>> {
         match load.batch {
             None => closed_loop(&self.client, &self.ids, load).await,
-            Some(batch) => closed_loop_of_batches(&self.client, &self.ids, load, batch).await,
+            Some(batch) => batch_loop(&self.client, &self.ids, load, batch).await,
         }
     }
 
@@ -224,10 +221,7 @@ impl Cluster {
         Ok(term)
     }
 
-    /// Returns three running totals:
-    /// - the CPU time in microseconds, summed over the servers and this process;
-    /// - the number of fsyncs on the servers;
-    /// - the number of bytes that the servers wrote to their logs.
+    /// Returns the CPU time in microseconds (including this process), the fsyncs and the bytes written, summed over the servers.
     async fn totals(&self) -> Result<[u64; 3]> {
         let mut totals = [cpu_us(std::process::id())?, 0, 0];
         for server in &self.servers {
@@ -243,7 +237,7 @@ impl Cluster {
 /// Maps the address on which a server listens for peers to the address that its peers connect to.
 pub(crate) type Route<'a> = dyn Fn(&str) -> Result<String> + 'a;
 
-/// The commands that start three `quorate server` processes as one cluster, each with the address on which it listens for clients.
+/// Returns the commands that start a cluster of three servers, each with its API address.
 pub(crate) fn commands(
     dir: &Path,
     certificates: Option<&Path>,
@@ -252,7 +246,7 @@ pub(crate) fn commands(
     let binary = std::env::current_exe()?.with_file_name("quorate");
     ensure!(
         binary.exists(),
-        "there is no {}: build it first with `cargo build --release -p quorate-cli`",
+        "{} does not exist: build it first with `cargo build --release -p quorate-cli`",
         binary.display()
     );
     let addresses = free_addresses(6)?;
@@ -290,9 +284,9 @@ pub(crate) fn commands(
 }
 
 async fn wait_ready(server: &Server) -> Result<()> {
-    let begin = Instant::now();
+    let started = Instant::now();
     while server.client.ready().await.is_err() {
-        ensure!(begin.elapsed() < READY_WITHIN, "a server is not ready within {READY_WITHIN:?}");
+        ensure!(started.elapsed() < STARTUP_TIMEOUT, "a server did not become ready within {STARTUP_TIMEOUT:?}");
         tokio::time::sleep(Duration::from_millis(20)).await;
     }
     Ok(())
@@ -325,12 +319,12 @@ async fn closed_loop(client: &Client, ids: &[String], load: &Load) -> Result<Vec
                         data: Some(data.clone()),
                         ..Propose::default()
                     };
-                    let answer = client.propose("lifecycle", &id, &propose, &WriteOptions::default()).await?;
-                    ensure!(matches!(answer.outcome, Outcome::Committed(_)), "{id}: {:?}", answer.outcome);
+                    let response = client.propose("lifecycle", &id, &propose, &WriteOptions::default()).await?;
+                    ensure!(matches!(response.outcome, Outcome::Committed(_)), "{id}: {:?}", response.outcome);
                     let now = Instant::now();
-                    latencies.push(u32::try_from((now - since).as_micros()).unwrap_or(u32::MAX));
+                    latencies.push(micros(now - since));
                     since = now;
-                    // Stop only after the event `reset`: the next measurement needs the state machine instance in its initial state.
+                    // The next run expects the instance to be in its initial state.
                     if now >= end && *event == "reset" {
                         break;
                     }
@@ -339,11 +333,11 @@ async fn closed_loop(client: &Client, ids: &[String], load: &Load) -> Result<Vec
             })
         })
         .collect();
-    gathered(tasks).await
+    collect_latencies(tasks).await
 }
 
-/// Proposes without pause, with `batch` proposals in each request. Each proposal is recorded with the latency of its request.
-async fn closed_loop_of_batches(
+/// Sends `batch` proposals per request. Each proposal is recorded with the latency of its request.
+async fn batch_loop(
     client: &Client,
     ids: &[String],
     load: &Load,
@@ -365,12 +359,12 @@ async fn closed_loop_of_batches(
                     data: Some(data.clone()),
                     ..Mutation::default()
                 };
-                let answers = client.propose_all(&ids.iter().map(line).collect::<Vec<_>>()).await?;
-                for answer in &answers {
-                    ensure!(matches!(answer, BatchAnswer::Outcome(Outcome::Committed(_))), "{answer:?}");
+                let responses = client.propose_all(&ids.iter().map(line).collect::<Vec<_>>()).await?;
+                for response in &responses {
+                    ensure!(matches!(response, BatchAnswer::Outcome(Outcome::Committed(_))), "{response:?}");
                 }
                 let now = Instant::now();
-                let latency = u32::try_from((now - since).as_micros()).unwrap_or(u32::MAX);
+                let latency = micros(now - since);
                 latencies.extend(std::iter::repeat_n(latency, ids.len()));
                 since = now;
                 if now >= end && *event == "reset" {
@@ -380,18 +374,10 @@ async fn closed_loop_of_batches(
             Ok(latencies)
         })
     };
-    gathered(ids.chunks(batch.max(1)).map(send).collect()).await
-}
-
-async fn gathered(tasks: Vec<JoinHandle<Result<Vec<u32>>>>) -> Result<Vec<u32>> {
-    let mut latencies = Vec::new();
-    for task in tasks {
-        latencies.extend(task.await.context("a client of the measurement panicked")??);
-    }
-    Ok(latencies)
+    collect_latencies(ids.chunks(batch.max(1)).map(send).collect()).await
 }
 
 fn metric(text: &str, name: &str) -> Result<u64> {
     let line = text.lines().find_map(|line| line.strip_prefix(name)?.strip_prefix(' '));
-    line.and_then(|value| value.trim().parse().ok()).with_context(|| format!("no {name} among the metrics"))
+    line.and_then(|value| value.trim().parse().ok()).with_context(|| format!("the metric {name} is missing"))
 }

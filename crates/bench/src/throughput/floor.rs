@@ -1,6 +1,7 @@
-//! The floor: the physical limit of durable majority replication on this machine, without consensus. All other figures are compared with it. One
-//! leader and two followers over loopback: each node checks, writes and syncs each batch, and a batch is complete when it is durable on two of three
-//! nodes. The files are preallocated, so an `fdatasync` writes data and no metadata.
+//! The floor: the physical limit of durable majority replication on this host, without consensus.
+//!
+//! A leader and two followers run over loopback. Each checksums, writes and syncs every batch, and a batch is complete once it is durable on two of the
+//! three. The files are preallocated, so `fdatasync` writes no metadata.
 
 use std::fs::{File, OpenOptions};
 use std::io::{Read, Seek, Write};
@@ -13,9 +14,10 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, ensure};
 
-use crate::report::Measured;
+use crate::harness::{micros};
+use crate::report::Measurement;
 
-/// The bytes that are added to each proposal to account for framing.
+/// The framing overhead of each proposal.
 const OVERHEAD_BYTES: usize = 32;
 /// The size of each node's file. It is filled before the measurement, and then overwritten in a loop.
 const FILE_BYTES: usize = 64 << 20;
@@ -23,18 +25,18 @@ const FILE_BYTES: usize = 64 << 20;
 /// An acknowledgement `(node, count)`: the node has fsynced the first `count` proposals. Nodes 0 and 1 are the followers; node 2 is the leader.
 type Ack = (usize, u64);
 
-/// Measures replication without consensus for `seconds`. Keeps `window` proposals in flight, each of size `bytes`.
-pub(crate) fn run(window: usize, bytes: usize, seconds: f64, dir: &Path) -> Result<Measured> {
-    let (acks_in, acks) = mpsc::channel::<Ack>();
+/// Keeps `window` proposals of `bytes` each in flight for `seconds`.
+pub(crate) fn run(window: usize, bytes: usize, seconds: f64, dir: &Path) -> Result<Measurement> {
+    let (ack_sender, acks) = mpsc::channel::<Ack>();
     let mut children = Vec::new();
     let mut links = Vec::new();
     for number in 0..2 {
         let (child, link) = follower_process(number, dir)?;
-        let (mut answers, acks_in) = (link.try_clone()?, acks_in.clone());
+        let (mut responses, ack_sender) = (link.try_clone()?, ack_sender.clone());
         std::thread::spawn(move || {
             let mut number_bytes = [0; 8];
-            while answers.read_exact(&mut number_bytes).is_ok() {
-                if acks_in.send((number, u64::from_le_bytes(number_bytes))).is_err() {
+            while responses.read_exact(&mut number_bytes).is_ok() {
+                if ack_sender.send((number, u64::from_le_bytes(number_bytes))).is_err() {
                     break;
                 }
             }
@@ -42,8 +44,8 @@ pub(crate) fn run(window: usize, bytes: usize, seconds: f64, dir: &Path) -> Resu
         children.push(child);
         links.push(link);
     }
-    let writer = leader_writer(&dir.join("floor-leader"), acks_in)?;
-    let measured = closed_loop(window, bytes, seconds, &mut links, &writer, &acks);
+    let writer = leader_writer(&dir.join("floor-leader"), ack_sender)?;
+    let measurement = closed_loop(window, bytes, seconds, &mut links, &writer, &acks);
     for link in &mut links {
         // An empty batch tells the follower process to exit.
         link.write_all(&[0; 12])?;
@@ -54,7 +56,7 @@ pub(crate) fn run(window: usize, bytes: usize, seconds: f64, dir: &Path) -> Resu
     for name in ["floor-leader", "floor-0", "floor-1"] {
         std::fs::remove_file(dir.join(name)).with_context(|| format!("removing {name}"))?;
     }
-    measured
+    measurement
 }
 
 fn closed_loop(
@@ -64,12 +66,12 @@ fn closed_loop(
     links: &mut [TcpStream],
     writer: &Sender<(u64, Arc<Vec<u8>>)>,
     acks: &Receiver<Ack>,
-) -> Result<Measured> {
+) -> Result<Measurement> {
     let (mut sent, mut committed, mut acked) = (0_u64, 0_u64, [0_u64; 3]);
-    let mut open: Vec<(u64, u64, Instant)> = Vec::new();
+    let mut in_flight: Vec<(u64, u64, Instant)> = Vec::new();
     let mut latencies = Vec::new();
-    let begin = Instant::now();
-    while begin.elapsed().as_secs_f64() < seconds {
+    let started = Instant::now();
+    while started.elapsed().as_secs_f64() < seconds {
         let count = window as u64 - (sent - committed);
         if count > 0 {
             sent += count;
@@ -81,10 +83,10 @@ fn closed_loop(
             for link in links.iter_mut() {
                 link.write_all(&message)?;
             }
-            writer.send((sent, body)).context("the leader's writer ended")?;
-            open.push((sent, count, Instant::now()));
+            writer.send((sent, body)).context("the leader's writer exited")?;
+            in_flight.push((sent, count, Instant::now()));
         }
-        let mut ack = acks.recv().context("every follower ended")?;
+        let mut ack = acks.recv().context("all followers exited")?;
         loop {
             acked[ack.0] = acked[ack.0].max(ack.1);
             match acks.try_recv() {
@@ -95,28 +97,28 @@ fn closed_loop(
         let mut sorted = acked;
         sorted.sort_unstable();
         committed = committed.max(sorted[1]);
-        open.retain(|(last, count, since)| {
-            let waits = *last > committed;
-            if !waits {
-                let us = u32::try_from(since.elapsed().as_micros()).unwrap_or(u32::MAX);
+        in_flight.retain(|(last, count, since)| {
+            let is_pending = *last > committed;
+            if !is_pending {
+                let us = micros(since.elapsed());
                 latencies.extend(std::iter::repeat_n(us, usize::try_from(*count).unwrap_or(0)));
             }
-            waits
+            is_pending
         });
     }
-    ensure!(committed > 0, "not one batch was durable within {seconds} s");
-    Ok(Measured::new(window, bytes, committed, begin.elapsed(), latencies))
+    ensure!(committed > 0, "no batch became durable within {seconds} s");
+    Ok(Measurement::new(window, bytes, committed, started.elapsed(), latencies))
 }
 
 /// Starts the thread that writes and syncs the leader's file while the leader sends to the followers.
 fn leader_writer(path: &Path, acks: Sender<Ack>) -> Result<Sender<(u64, Arc<Vec<u8>>)>> {
-    let mut file = written_file(path)?;
+    let mut file = preallocate(path)?;
     let (sender, batches) = mpsc::channel::<(u64, Arc<Vec<u8>>)>();
     std::thread::spawn(move || -> Result<()> {
         while let Ok((mut last, mut body)) = batches.recv() {
             loop {
                 std::hint::black_box(crc32c::crc32c(&body));
-                write_again(&mut file, &body)?;
+                write_wrapping(&mut file, &body)?;
                 match batches.try_recv() {
                     Ok(next) => (last, body) = next,
                     Err(_) => break,
@@ -140,21 +142,21 @@ fn follower_process(number: usize, dir: &Path) -> Result<(Child, TcpStream)> {
         .arg(dir.join(format!("floor-{number}")))
         .stdin(Stdio::null())
         .spawn()
-        .context("starting a follower of the floor")?;
+        .context("cannot start a follower")?;
     let (mut link, _) = listener.accept()?;
-    link.read_exact(&mut [0; 8]).context("a follower of the floor did not begin")?;
+    link.read_exact(&mut [0; 8]).context("a follower failed to start")?;
     link.set_nodelay(true)?;
-    // If the follower stops reading, a write of the leader could block for ever. The timeout ends the measurement in that case.
+    // Otherwise a follower that stops reading would block the leader forever.
     link.set_write_timeout(Some(Duration::from_secs(30)))?;
     Ok((child, link))
 }
 
-/// The loop of a follower: read a batch, check, write, sync, acknowledge.
+/// Runs a follower: read a batch, checksum it, write, sync, acknowledge.
 pub(crate) fn follower(leader: &str, path: &Path) -> Result<()> {
     let mut link = TcpStream::connect(leader)?;
     link.set_nodelay(true)?;
-    let mut file = written_file(path)?;
-    // Tell the leader that this follower is ready. The leader starts the measurement when both followers are ready.
+    let mut file = preallocate(path)?;
+    // The leader starts measuring once both followers are ready.
     link.write_all(&[0; 8])?;
     let mut header = [0; 12];
     let mut body = Vec::new();
@@ -167,14 +169,14 @@ pub(crate) fn follower(leader: &str, path: &Path) -> Result<()> {
         body.resize(usize::try_from(len)?, 0);
         link.read_exact(&mut body)?;
         std::hint::black_box(crc32c::crc32c(&body));
-        write_again(&mut file, &body)?;
+        write_wrapping(&mut file, &body)?;
         file.sync_data()?;
         link.write_all(last)?;
     }
     Ok(())
 }
 
-fn written_file(path: &Path) -> Result<File> {
+fn preallocate(path: &Path) -> Result<File> {
     let mut file = OpenOptions::new().create(true).truncate(true).write(true).open(path)?;
     file.write_all(&vec![1; FILE_BYTES]).with_context(|| format!("writing {}", path.display()))?;
     file.sync_all()?;
@@ -183,7 +185,7 @@ fn written_file(path: &Path) -> Result<File> {
 }
 
 /// Writes `body` at the current position of the file. Wraps around to the beginning if `body` does not fit.
-fn write_again(file: &mut File, body: &[u8]) -> Result<()> {
+fn write_wrapping(file: &mut File, body: &[u8]) -> Result<()> {
     if file.stream_position()? + body.len() as u64 > FILE_BYTES as u64 {
         file.rewind()?;
     }

@@ -1,65 +1,62 @@
-//! Compares the cost of proposals, stale reads and linearizable reads (confirmed by heartbeats or by a lease, through the leader
-//! or a follower). The kinds of requests are measured alternately, so that other work on the machine affects them equally. The
-//! median of each kind is reported.
+//! Compares each kind of read with proposals. The kinds alternate, so that other load on the host affects them equally.
 
 use std::path::Path;
 
 use anyhow::{Context, Result};
 
 use crate::Load;
-use crate::harness::embedded::Cluster;
-use crate::report::Measured;
+use crate::harness::embedded::EmbeddedCluster;
+use crate::report::{Measurement, ratio};
 
-/// The default numbers of concurrent callers to measure. The flag `--sweep` selects another list.
+/// The numbers of concurrent callers, unless `--sweep` is given.
 const WINDOWS: [usize; 3] = [1, 64, 1000];
-/// How often each kind of request is measured for each number of callers. It is odd, so that the median is one of the results.
-const TURNS: u8 = 15;
+/// Odd, so that the median is one of the results.
+const RUNS: u8 = 15;
 
-/// A kind of request.
-struct Kind {
+struct RequestKind {
     name: &'static str,
     /// Whether the request goes to the cluster whose leader uses leases.
     by_lease: bool,
     at_follower: bool,
-    /// The command word that is sent to the stdin of the node process.
-    verb: &'static str,
+    /// The request that the node process receives on stdin.
+    command: &'static str,
 }
 
-/// The kinds of requests that the benchmark measures. Proposals must come first and stale reads last: the report uses their throughputs as baselines.
-const KINDS: [Kind; 6] = [
-    Kind { name: "proposal, leader", by_lease: false, at_follower: false, verb: "run" },
-    Kind { name: "round, leader", by_lease: false, at_follower: false, verb: "read" },
-    Kind { name: "round, follower", by_lease: false, at_follower: true, verb: "read" },
-    Kind { name: "lease, leader", by_lease: true, at_follower: false, verb: "read" },
-    Kind { name: "lease, follower", by_lease: true, at_follower: true, verb: "read" },
-    Kind { name: "stale, follower", by_lease: false, at_follower: true, verb: "read-stale" },
+/// Proposals must come first and stale reads last, because they are the baselines. "index" stands for ReadIndex.
+const KINDS: [RequestKind; 6] = [
+    RequestKind { name: "proposal, leader", by_lease: false, at_follower: false, command: "run" },
+    RequestKind { name: "index, leader", by_lease: false, at_follower: false, command: "read" },
+    RequestKind { name: "index, follower", by_lease: false, at_follower: true, command: "read" },
+    RequestKind { name: "lease, leader", by_lease: true, at_follower: false, command: "read" },
+    RequestKind { name: "lease, follower", by_lease: true, at_follower: true, command: "read" },
+    RequestKind { name: "stale, follower", by_lease: false, at_follower: true, command: "read-stale" },
 ];
 
 /// Measures each kind of request with each number of callers, and prints a row for each. It uses two clusters, one of them with leases.
 pub(crate) fn measure(load: &Load, dir: &Path) -> Result<()> {
     println!(
-        "reads of a number in memory, three processes over loopback, {TURNS} turns of {:.2} s for each row, the middle one of each figure",
-        turn_s(load)
+        "reads of an in-memory counter, three processes over loopback, median of {RUNS} runs of {:.2} s per row",
+        run_seconds(load)
     );
     println!(
         "{:>6} {:>16} {:>10} {:>8} {:>8} {:>8} {:>11} {:>9}",
-        "window", "what", "per s", "p50 us", "p99 us", "cpu us", "x proposals", "x stale"
+        "window", "request", "per s", "p50 us", "p99 us", "cpu us", "x proposals", "x stale"
     );
-    let mut rounds = Cluster::start_with(&dir.join("round"), &["--reads", "round"])?;
-    let mut leases = Cluster::start_with(&dir.join("lease"), &["--reads", "lease"])?;
+    let mut rounds = EmbeddedCluster::start_with(&dir.join("round"), &["--reads", "round"])?;
+    let mut leases = EmbeddedCluster::start_with(&dir.join("lease"), &["--reads", "lease"])?;
     for window in if load.sweep { crate::SWEEP.to_vec() } else { WINDOWS.to_vec() } {
-        let mut of_kinds = KINDS.map(|_| Vec::new());
-        for turn in 0..=TURNS {
-            for (kind, turns) in KINDS.iter().zip(&mut of_kinds) {
+        let mut runs_by_kind = KINDS.map(|_| Vec::new());
+        for run in 0..=RUNS {
+            for (kind, runs) in KINDS.iter().zip(&mut runs_by_kind) {
                 let cluster = if kind.by_lease { &mut leases } else { &mut rounds };
-                let measured = one(cluster, kind, window, load)?;
+                let measurement = measure_once(cluster, kind, window, load)?;
                 // The first measurement is a warm-up and is not counted.
-                if turn > 0 {
-                    turns.push(measured);
+                if run > 0 {
+                    runs.push(measurement);
                 }
             }
         }
-        let rows = of_kinds.map(|turns| Row::of(&turns));
+        let rows = runs_by_kind.map(|runs| Row::of(&runs));
         let [proposals, .., stale] = &rows;
         for (kind, row) in KINDS.iter().zip(&rows) {
             println!(
@@ -78,24 +75,22 @@ pub(crate) fn measure(load: &Load, dir: &Path) -> Result<()> {
     leases.stop()
 }
 
-/// The duration of a single measurement of one kind of request, in seconds.
-fn turn_s(load: &Load) -> f64 {
-    load.seconds / f64::from(TURNS)
+fn run_seconds(load: &Load) -> f64 {
+    load.seconds / f64::from(RUNS)
 }
 
 /// Measures one kind of request once, with `window` concurrent callers.
-fn one(cluster: &mut Cluster, kind: &Kind, window: usize, load: &Load) -> Result<Measured> {
-    let follower = cluster.followers().next().context("two of three nodes follow")?;
-    let place = if kind.at_follower { follower } else { cluster.leader };
-    let bytes = if kind.verb == "run" { format!(" {}", load.bytes) } else { String::new() };
-    let line = format!("{} {window}{bytes} {}", kind.verb, turn_s(load));
-    let (measured, cpu_us) = cluster.measure(place, &line)?;
-    let mut measured: Measured = serde_json::from_str(&measured).context(measured)?;
-    measured.set_totals(cpu_us, 0, 0);
-    Ok(measured)
+fn measure_once(cluster: &mut EmbeddedCluster, kind: &RequestKind, window: usize, load: &Load) -> Result<Measurement> {
+    let follower = cluster.followers().next().context("no follower")?;
+    let index = if kind.at_follower { follower } else { cluster.leader };
+    let bytes = if kind.command == "run" { format!(" {}", load.bytes) } else { String::new() };
+    let line = format!("{} {window}{bytes} {}", kind.command, run_seconds(load));
+    let (measurement, cpu_us) = cluster.measure(index, &line)?;
+    let mut measurement: Measurement = serde_json::from_str(&measurement).context(measurement)?;
+    measurement.set_totals(cpu_us, 0, 0);
+    Ok(measurement)
 }
 
-/// A row of the result table: the rate, latency and CPU time of one kind of request.
 struct Row {
     per_s: u64,
     p50_us: u64,
@@ -104,25 +99,20 @@ struct Row {
 }
 
 impl Row {
-    /// Builds a result row from repeated measurements: takes the median of the rate, of each latency and of the CPU time.
-    fn of(turns: &[Measured]) -> Row {
-        let middle = |figure: fn(&Measured) -> u64| {
-            let mut figures: Vec<u64> = turns.iter().map(figure).collect();
+    /// Takes the median of each figure.
+    fn of(runs: &[Measurement]) -> Row {
+        let median = |figure: fn(&Measurement) -> u64| {
+            let mut figures: Vec<u64> = runs.iter().map(figure).collect();
             figures.sort_unstable();
             figures[figures.len() / 2]
         };
-        let mut cpu_us: Vec<f64> = turns.iter().map(|turn| turn.cpu_us_per_proposal).collect();
+        let mut cpu_us: Vec<f64> = runs.iter().map(|run| run.cpu_us_per_proposal).collect();
         cpu_us.sort_unstable_by(f64::total_cmp);
         Row {
-            per_s: middle(|turn| turn.proposals_per_s),
-            p50_us: middle(|turn| u64::from(turn.p50_us)),
-            p99_us: middle(|turn| u64::from(turn.p99_us)),
+            per_s: median(|run| run.proposals_per_s),
+            p50_us: median(|run| u64::from(run.p50_us)),
+            p99_us: median(|run| u64::from(run.p99_us)),
             cpu_us: cpu_us[cpu_us.len() / 2],
         }
     }
-}
-
-#[allow(clippy::cast_precision_loss)] // The ratio is only printed.
-fn ratio(per_s: u64, of: u64) -> f64 {
-    per_s as f64 / of.max(1) as f64
 }

@@ -142,7 +142,8 @@ mod tests {
 
     #[test]
     fn percentiles_are_taken_from_the_sorted_latencies() {
-        let measurement = Measurement::new(1, 256, 1000, Duration::from_millis(500), (1..=1000).rev().collect());
+        let measurement =
+            Measurement::new(1, 256, 1000, Duration::from_millis(500), (1..=1000).rev().collect());
         assert_eq!((measurement.p50_us, measurement.p99_us, measurement.p999_us), (501, 991, 1000));
         assert_eq!(measurement.proposals_per_s, 2000);
         assert_eq!(Measurement::new(1, 1, 0, Duration::ZERO, Vec::new()).p50_us, 0);

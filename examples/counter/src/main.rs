@@ -36,7 +36,7 @@ async fn main() -> Result<(), Box<dyn Error>> {
         return Err("usage: counter ID NUMBER PEER1,PEER2,PEER3".into());
     };
     let node = Node::builder(format!("counter-data/n{id}"))
-        .id(NodeId::new(id.parse()?))
+        .id(id.parse()?)
         .peers((1..).map(NodeId::new).zip(peers.split(',')))
         .start(Counter(0))
         .await?;

@@ -1,5 +1,7 @@
-//! A job queue with a defect that no test of a single queue can find, and the simulator that finds it: `cargo run
-//! --release -p simulate`.
+//! A job queue with a bug that no single-node test can find, and the simulator finding it.
+//!
+//! Run it with `cargo run --release -p simulate`.
+
 use std::collections::{BTreeMap, HashSet};
 use std::{io, time::Instant};
 
@@ -7,7 +9,7 @@ use quorate::{Context, Json, Snapshot, StateMachine};
 use quorate_sim::{Rng, Simulation};
 use serde::{Deserialize, Serialize};
 
-/// Waiting jobs, and the job of each worker.
+/// The waiting jobs, and the job that each worker has taken.
 struct Queue {
     waiting: HashSet<u64>,
     working: BTreeMap<u64, u64>,
@@ -17,12 +19,12 @@ struct Queue {
 /// Selects one of the waiting jobs for a worker.
 type Choose = fn(&HashSet<u64>) -> Option<u64>;
 
-/// The defect: every hash set has its own iteration order, so the nodes can select different jobs for the same worker.
+/// The bug: every `HashSet` has its own iteration order, so nodes pick different jobs for the same worker.
 fn any(waiting: &HashSet<u64>) -> Option<u64> {
     waiting.iter().next().copied()
 }
 
-/// The correct way to select a job: every node selects the waiting job with the lowest number.
+/// The fix: every node picks the lowest job number.
 fn lowest(waiting: &HashSet<u64>) -> Option<u64> {
     waiting.iter().min().copied()
 }
@@ -40,17 +42,17 @@ impl StateMachine for Queue {
 
     fn apply(&mut self, _: &Context, Json(command): Json<Command>) -> String {
         match command {
-            Command::Add { job } if self.working.values().any(|taken| *taken == job) => "in work".into(),
-            Command::Add { job } => if self.waiting.insert(job) { "queued" } else { "waits" }.into(),
-            Command::Take { worker } if self.working.contains_key(&worker) => "finish first".into(),
+            Command::Add { job } if self.working.values().any(|taken| *taken == job) => "in progress".into(),
+            Command::Add { job } => if self.waiting.insert(job) { "queued" } else { "already queued" }.into(),
+            Command::Take { worker } if self.working.contains_key(&worker) => "worker is busy".into(),
             Command::Take { worker } => {
-                let Some(job) = (self.choose)(&self.waiting) else { return "no job waits".into() };
+                let Some(job) = (self.choose)(&self.waiting) else { return "queue is empty".into() };
                 self.waiting.remove(&job);
                 self.working.insert(worker, job);
                 format!("job {job}")
             }
             Command::Finish { worker } => {
-                self.working.remove(&worker).map_or("has no job".into(), |job| format!("finished {job}"))
+                self.working.remove(&worker).map_or("worker is idle".into(), |job| format!("finished {job}"))
             }
         }
     }
@@ -72,7 +74,7 @@ impl StateMachine for Queue {
         source.read_to_end(&mut bytes)?;
         for pair in bytes.chunks_exact(16) {
             let [worker, job] =
-                [&pair[..8], &pair[8..]].map(|half| u64::from_le_bytes(half.try_into().expect("half of 16")));
+                [&pair[..8], &pair[8..]].map(|half| u64::from_le_bytes(half.try_into().expect("8 bytes")));
             if worker == 0 {
                 self.waiting.insert(job);
             } else {
@@ -89,44 +91,44 @@ fn queue(choose: Choose) -> Queue {
 
 /// Defines the simulation: how to create the state machine, how to generate a random command, and an invariant that must always hold.
 fn simulation(choose: Choose) -> Simulation<Queue> {
-    let draw = |chance: &mut Rng| {
-        Json(match chance.below(4) {
-            0 | 1 => Command::Add { job: chance.between(1, 100) },
-            2 => Command::Take { worker: chance.between(1, 5) },
-            _ => Command::Finish { worker: chance.between(1, 5) },
+    let random_command = |rng: &mut Rng| {
+        Json(match rng.below(4) {
+            0 | 1 => Command::Add { job: rng.between(1, 100) },
+            2 => Command::Take { worker: rng.between(1, 5) },
+            _ => Command::Finish { worker: rng.between(1, 5) },
         })
     };
-    Simulation::new(move || queue(choose), draw).invariant(|queue| {
-        let twice = queue.working.values().find(|job| queue.waiting.contains(job));
-        twice.map_or(Ok(()), |job| Err(format!("job {job} waits and is in work")))
+    Simulation::new(move || queue(choose), random_command).invariant(|queue| {
+        let duplicate = queue.working.values().find(|job| queue.waiting.contains(job));
+        duplicate.map_or(Ok(()), |job| Err(format!("job {job} is both queued and in progress")))
     })
 }
 
 fn main() {
     let start = Instant::now();
-    println!("== A queue that gives a worker any job of a HashSet\n");
-    let failure = simulation(any).run().expect_err("nodes differ as soon as two jobs wait");
+    println!("== A queue that takes the next job from a HashSet\n");
+    let failure = simulation(any).run().expect_err("nodes diverge as soon as two jobs are queued");
     println!(
-        "{failure}\n\nfound in {} ms\n\n== The same queue, giving the lowest job\n",
+        "{failure}\n\nfound in {} ms\n\n== The same queue, taking the lowest job\n",
         start.elapsed().as_millis()
     );
     let report = simulation(lowest).seeds(1..=40).check();
     for fault in ["kill", "power loss", "power loss of all", "partition", "message lost", "disk stall"] {
         println!("{:>9} x {fault}", report.counters.get(fault).unwrap_or(&0));
     }
-    println!("\nboth in {} ms", start.elapsed().as_millis());
+    println!("\ntotal: {} ms", start.elapsed().as_millis());
 }
 
 #[cfg(test)]
 mod tests {
     #[test]
     #[should_panic(expected = "every node gives the same reply")]
-    fn any_job_of_a_hash_set_is_another_one_on_every_node() {
+    fn hash_set_order_makes_nodes_diverge() {
         super::simulation(super::any).check();
     }
 
     #[test]
-    fn the_lowest_job_is_the_same_on_every_node() {
+    fn lowest_job_is_deterministic() {
         super::simulation(super::lowest).seeds(1..=6).check();
     }
 }

@@ -146,7 +146,10 @@ async fn timeouts(args: &MachineArgs, dir: &Path) -> Result<()> {
         let started = Instant::now();
         let proposal =
             Command::Propose(ProposeCommand { machine: "lifecycle".into(), ..proposal(0, event, None) });
-        ensure!(matches!(node.propose(proposal).await?, Reply::Committed(_)), "the proposal was not committed");
+        ensure!(
+            matches!(node.propose(proposal).await?, Reply::Committed(_)),
+            "the proposal was not committed"
+        );
         let elapsed = started.elapsed();
         let queued =
             node.read_stale(|registry| registry.count("job").map(|count| count.states["Queued"])).await?;

@@ -1,5 +1,5 @@
 //! Memory use and pauses with a large state or a long log.
 
-pub(crate) mod soak;
 pub(crate) mod machine;
 pub(crate) mod replies;
+pub(crate) mod soak;

@@ -5,9 +5,9 @@ use std::path::Path;
 use anyhow::{Context as _, Result};
 use quorate::{Config, Node, Proposal, RequestId};
 
-use crate::harness::{runtime};
 use crate::Load;
 use crate::harness::node::CommandCounter;
+use crate::harness::runtime;
 
 /// Below the limit on cached replies, so that each session keeps all of them.
 const REQUESTS_PER_SESSION: u64 = 250_000;

@@ -26,7 +26,10 @@ struct Sample {
 /// Puts a cluster under load, then restarts a follower. Fails if memory use keeps growing or the restart is too slow.
 pub(crate) fn measure(load: &Load, dir: &Path) -> Result<()> {
     let mut cluster = EmbeddedCluster::start(dir)?;
-    println!("node {} is the leader; resident memory and disk usage of each node, in MiB", cluster.leader + 1);
+    println!(
+        "node {} is the leader; resident memory and disk usage of each node, in MiB",
+        cluster.leader + 1
+    );
     println!("{:>12}  {:>6} {:>6} {:>6}  {:>6} {:>6} {:>6}", "proposals", "n1", "n2", "n3", "n1", "n2", "n3");
     let (mut proposals, mut samples) = (0, Vec::new());
     let (started, interval) = (Instant::now(), load.seconds / f64::from(INTERVALS));

@@ -134,7 +134,10 @@ impl System {
     async fn leader(self, addresses: &[String]) -> Result<usize> {
         if let System::Etcd = self {
             let leader = etcd::leader(addresses).await?;
-            return addresses.iter().position(|address| *address == leader).context("the leader is not a member");
+            return addresses
+                .iter()
+                .position(|address| *address == leader)
+                .context("the leader is not a member");
         }
         let client = Client::new(ClientConfig::new(Endpoint::parse_list(&addresses.join(","))?))?;
         Ok(usize::try_from(client.cluster().await?.leader.context("no leader")?)? - 1)

@@ -16,10 +16,10 @@ use rustix::process::Signal;
 use serde_json::{Value, json};
 use tokio::runtime::Runtime;
 
-use crate::harness::{runtime};
 use crate::Load;
-use crate::harness::process::signal;
 use crate::harness::process::Process;
+use crate::harness::process::signal;
+use crate::harness::runtime;
 use crate::harness::server::ServerCluster;
 
 #[derive(clap::Args)]

@@ -11,7 +11,7 @@ use anyhow::{Result, ensure};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::oneshot;
 
-use crate::harness::{runtime};
+use crate::harness::runtime;
 use crate::harness::server::ServerCluster;
 use crate::{Load, report};
 
@@ -29,7 +29,8 @@ pub(crate) fn measure(args: &ResetsArgs, dir: &Path) -> Result<()> {
     let runtime = runtime()?;
     runtime.block_on(async {
         let (load, proxies) = (&args.load, Proxies::default());
-        let cluster = ServerCluster::start_routed(load, load.window, dir, &|peer| proxies.start(peer)).await?;
+        let cluster =
+            ServerCluster::start_routed(load, load.window, dir, &|peer| proxies.start(peer)).await?;
         let (term, mut resets) = (cluster.term().await?, 0u64);
         let resetting = async {
             loop {

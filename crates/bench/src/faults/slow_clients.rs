@@ -13,8 +13,8 @@ use tokio::task::JoinSet;
 use tokio_rustls::TlsConnector;
 use tokio_rustls::rustls::pki_types::ServerName;
 
-use crate::harness::{runtime};
 use crate::Load;
+use crate::harness::runtime;
 use crate::harness::server::ServerCluster;
 
 /// The number of slow clients, and of change feed readers.

@@ -93,4 +93,3 @@ fn with_half_speed<T>(pid: u32, body: impl FnOnce() -> Result<T>) -> Result<T> {
     throttle.join().map_err(|_| anyhow::anyhow!("the throttling thread panicked"))??;
     result
 }
-

@@ -64,12 +64,17 @@ impl EmbeddedCluster {
         let link = SlowLink::start(listen_address.clone())?;
         peers.push(link.address().to_owned());
         let last_node_arguments = ["--listen", &listen_address, "--priority", "0"];
-        let cluster =
-            EmbeddedCluster::start_at(dir, &peers, |id| if id == 3 { last_node_arguments.to_vec() } else { Vec::new() })?;
+        let cluster = EmbeddedCluster::start_at(dir, &peers, |id| {
+            if id == 3 { last_node_arguments.to_vec() } else { Vec::new() }
+        })?;
         Ok((cluster, link))
     }
 
-    fn start_at<'a>(dir: &Path, peers: &[String], extra: impl Fn(u64) -> Vec<&'a str>) -> Result<EmbeddedCluster> {
+    fn start_at<'a>(
+        dir: &Path,
+        peers: &[String],
+        extra: impl Fn(u64) -> Vec<&'a str>,
+    ) -> Result<EmbeddedCluster> {
         let peers = peers.join(",");
         let arguments_of = |id: u64| {
             let own = ["node", "--id", &id.to_string(), "--peers", &peers].map(OsString::from);
@@ -92,7 +97,8 @@ impl EmbeddedCluster {
 
     /// Sends a request to one node. Returns the response, and the CPU time that all nodes used meanwhile, in microseconds.
     pub(crate) fn measure(&mut self, index: usize, line: &str) -> Result<(String, u64)> {
-        let cpu_us = |cluster: &EmbeddedCluster| cluster.nodes.iter().map(Process::cpu_us).sum::<Result<u64>>();
+        let cpu_us =
+            |cluster: &EmbeddedCluster| cluster.nodes.iter().map(Process::cpu_us).sum::<Result<u64>>();
         let before = cpu_us(self)?;
         let response = self.nodes[index].request(line)?;
         Ok((response, cpu_us(self)? - before))

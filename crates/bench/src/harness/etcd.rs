@@ -9,9 +9,9 @@ use std::time::{Duration, Instant};
 use anyhow::{Context, Result, ensure};
 use tonic_prost::ProstCodec;
 
-use crate::harness::{GrpcClient, collect_latencies, grpc_client, micros, runtime};
 use crate::Load;
 use crate::harness::process::{cpu_us, free_addresses};
+use crate::harness::{GrpcClient, collect_latencies, grpc_client, micros, runtime};
 use crate::report::Measurement;
 
 /// An etcd process; killed when dropped.
@@ -78,7 +78,7 @@ pub(crate) fn measure(load: &Load, window: usize, dir: &Path) -> Result<Measurem
         let tasks = (0..window)
             .map(|key| tokio::spawn(closed_loop(stubs[key % stubs.len()].clone(), key, load.bytes, end)));
         let tasks: Vec<_> = tasks.collect();
-    let latencies = collect_latencies(tasks).await?;
+        let latencies = collect_latencies(tasks).await?;
         let mut measurement =
             Measurement::new(window, load.bytes, latencies.len() as u64, started.elapsed(), latencies);
         measurement.set_totals(cpu()? - before, 0, 0);

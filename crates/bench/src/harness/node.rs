@@ -10,9 +10,9 @@ use quorate::{Config, Context, Node, NodeId, Proposal, ProposeError, ReadMode, S
 use quorate_tls::Tls;
 use tokio::sync::broadcast::error::RecvError;
 
-use crate::harness::{collect_latencies, micros, runtime};
 use crate::faults::overload::OverloadReport;
 use crate::harness::production::{TRACED_ONE_IN, TRACEPARENT};
+use crate::harness::{collect_latencies, micros, runtime};
 use crate::report::Measurement;
 
 #[derive(clap::Args)]
@@ -103,8 +103,7 @@ pub(crate) fn run(args: NodeArgs) -> Result<()> {
                 }
                 [verb @ ("read" | "read-stale"), window, seconds] => {
                     let stale = verb == "read-stale";
-                    let measurement =
-                        read_loop(&node, stale, window.parse()?, seconds.parse()?).await?;
+                    let measurement = read_loop(&node, stale, window.parse()?, seconds.parse()?).await?;
                     println!("{}", serde_json::to_string(&measurement)?);
                 }
                 ["overload", callers, bytes, seconds] => {
@@ -135,7 +134,12 @@ pub(crate) fn run(args: NodeArgs) -> Result<()> {
 }
 
 /// Proposes from `callers` tasks for `seconds`, and records the latency of each rejection.
-async fn overload(node: &Node<CommandCounter>, callers: usize, bytes: usize, seconds: f64) -> Result<OverloadReport> {
+async fn overload(
+    node: &Node<CommandCounter>,
+    callers: usize,
+    bytes: usize,
+    seconds: f64,
+) -> Result<OverloadReport> {
     let end = Instant::now() + Duration::from_secs_f64(seconds);
     let tasks: Vec<_> = (0..callers)
         .map(|_| {

@@ -16,10 +16,10 @@ use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic_prost::ProstCodec;
 
-use crate::harness::{collect_latencies, grpc_client, micros, runtime};
 use crate::Load;
 use crate::harness::process::{cpu_us, free_addresses};
 use crate::harness::production::{self, TRACED_ONE_IN};
+use crate::harness::{collect_latencies, grpc_client, micros, runtime};
 use crate::report::Measurement;
 
 /// The events of the built-in machine, which each client proposes in a cycle.
@@ -96,7 +96,10 @@ async fn stream(address: &str, ids: &[String], load: &Load) -> Result<Vec<u32>> 
     let (mut responses, mut latencies, mut sender) = (responses.into_inner(), Vec::new(), Some(sender));
     let mut next = ids.len();
     while let Some(response) = responses.message().await? {
-        ensure!(response.outcome == "committed" && response.line == latencies.len() as u64 + 1, "{response:?}");
+        ensure!(
+            response.outcome == "committed" && response.line == latencies.len() as u64 + 1,
+            "{response:?}"
+        );
         let since = sent.pop_front().context("more responses than requests")?;
         latencies.push(micros(since.elapsed()));
         if let Some(open) = sender.take_if(|_| Instant::now() < end) {
@@ -286,7 +289,10 @@ pub(crate) fn commands(
 async fn wait_ready(server: &Server) -> Result<()> {
     let started = Instant::now();
     while server.client.ready().await.is_err() {
-        ensure!(started.elapsed() < STARTUP_TIMEOUT, "a server did not become ready within {STARTUP_TIMEOUT:?}");
+        ensure!(
+            started.elapsed() < STARTUP_TIMEOUT,
+            "a server did not become ready within {STARTUP_TIMEOUT:?}"
+        );
         tokio::time::sleep(Duration::from_millis(20)).await;
     }
     Ok(())
@@ -319,8 +325,13 @@ async fn closed_loop(client: &Client, ids: &[String], load: &Load) -> Result<Vec
                         data: Some(data.clone()),
                         ..Propose::default()
                     };
-                    let response = client.propose("lifecycle", &id, &propose, &WriteOptions::default()).await?;
-                    ensure!(matches!(response.outcome, Outcome::Committed(_)), "{id}: {:?}", response.outcome);
+                    let response =
+                        client.propose("lifecycle", &id, &propose, &WriteOptions::default()).await?;
+                    ensure!(
+                        matches!(response.outcome, Outcome::Committed(_)),
+                        "{id}: {:?}",
+                        response.outcome
+                    );
                     let now = Instant::now();
                     latencies.push(micros(now - since));
                     since = now;
@@ -337,12 +348,7 @@ async fn closed_loop(client: &Client, ids: &[String], load: &Load) -> Result<Vec
 }
 
 /// Sends `batch` proposals per request. Each proposal is recorded with the latency of its request.
-async fn batch_loop(
-    client: &Client,
-    ids: &[String],
-    load: &Load,
-    batch: usize,
-) -> Result<Vec<u32>> {
+async fn batch_loop(client: &Client, ids: &[String], load: &Load, batch: usize) -> Result<Vec<u32>> {
     let end = Instant::now() + Duration::from_secs_f64(load.seconds);
     let filler = "x".repeat(load.bytes.saturating_sub(64));
     let send = |ids: &[String]| {

@@ -98,4 +98,3 @@ fn bar_chart(rates: &[(usize, &str, u64)]) -> String {
         y + 10
     )
 }
-

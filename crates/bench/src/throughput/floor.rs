@@ -14,7 +14,7 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, ensure};
 
-use crate::harness::{micros};
+use crate::harness::micros;
 use crate::report::Measurement;
 
 /// The framing overhead of each proposal.

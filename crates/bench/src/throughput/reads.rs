@@ -80,7 +80,12 @@ fn run_seconds(load: &Load) -> f64 {
 }
 
 /// Measures one kind of request once, with `window` concurrent callers.
-fn measure_once(cluster: &mut EmbeddedCluster, kind: &RequestKind, window: usize, load: &Load) -> Result<Measurement> {
+fn measure_once(
+    cluster: &mut EmbeddedCluster,
+    kind: &RequestKind,
+    window: usize,
+    load: &Load,
+) -> Result<Measurement> {
     let follower = cluster.followers().next().context("no follower")?;
     let index = if kind.at_follower { follower } else { cluster.leader };
     let bytes = if kind.command == "run" { format!(" {}", load.bytes) } else { String::new() };

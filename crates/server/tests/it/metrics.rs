@@ -11,19 +11,19 @@ use crate::support::{Cluster, get, tell};
 
 const INTRO: &str = "# Metrics and alerts
 
-Every node serves its metrics at `GET /metrics`, on the address for clients. This part of `prometheus.yml` collects them and loads the alerts:
+Every node serves its metrics at `GET /metrics`, on its API address. This `prometheus.yml` scrapes them and loads the alerts:
 
 ```yaml
 rule_files: [alerts.yml]         # deploy/alerts.yml
 scrape_configs:
-  - job_name: orders             # one job for each cluster
+  - job_name: orders             # one job per cluster
     static_configs:
       - targets: [\"10.0.0.1:7480\", \"10.0.0.2:7480\", \"10.0.0.3:7480\"]
 ```
 
-Grafana imports the dashboard from `deploy/dashboard.json`. `quorate doctor` names the problems of a cluster without Prometheus.
+Import `deploy/dashboard.json` into Grafana for a dashboard. To diagnose a cluster without Prometheus, run `quorate doctor`.
 
-A test makes this page. After a change of a metric or an alert run `QUORATE_PAGE_UPDATE=1 cargo test -p quorate-server --test it metrics`.
+This page is generated. After changing a metric or an alert, run `QUORATE_PAGE_UPDATE=1 cargo test -p quorate-server --test it metrics`.
 ";
 
 /// Reads `/metrics` from a node. Returns a map from each metric's name to its type and description.
@@ -73,17 +73,17 @@ fn expressions(value: &Value, found: &mut Vec<String>) {
 }
 
 #[tokio::test]
-async fn the_page_lists_every_metric_and_alert_and_these_name_only_existing_metrics() {
+async fn page_is_current_and_alerts_use_only_existing_metrics() {
     let root = Path::new(env!("CARGO_MANIFEST_DIR")).join("../..");
     let read = |name: &str| std::fs::read_to_string(root.join(name)).unwrap();
     let (metrics, alerts) = (metrics().await, alerts(&read("deploy/alerts.yml")));
 
-    let mut page = format!("{INTRO}\n## Alerts\n\n| alert | meaning | cause | action |\n|---|---|---|---|\n");
+    let mut page = format!("{INTRO}\n## Alerts\n\n| Alert | Meaning | Cause | Action |\n|---|---|---|---|\n");
     for (name, of) in &alerts {
         writeln!(page, "| `{name}` | {} | {} | {} |", of["summary"], of["cause"], of["action"]).unwrap();
     }
-    page.push_str("\n## Metrics\n\nA histogram has the endings `_bucket`, `_sum` and `_count`.\n\n");
-    page.push_str("| metric | type | meaning |\n|---|---|---|\n");
+    page.push_str("\n## Metrics\n\nEach histogram is exposed as `_bucket`, `_sum` and `_count` series.\n\n");
+    page.push_str("| Metric | Type | Description |\n|---|---|---|\n");
     for (name, (kind, help)) in &metrics {
         writeln!(page, "| `{name}` | {kind} | {help} |").unwrap();
     }
@@ -92,7 +92,7 @@ async fn the_page_lists_every_metric_and_alert_and_these_name_only_existing_metr
     }
     assert!(
         read("docs/metrics.md") == page,
-        "docs/metrics.md is out of date: its beginning says how to update it"
+        "docs/metrics.md is out of date: run this test with QUORATE_PAGE_UPDATE=1"
     );
 
     let mut expressions_used: Vec<String> = alerts.iter().map(|(_, of)| of["expr"].clone()).collect();
@@ -111,6 +111,23 @@ async fn the_page_lists_every_metric_and_alert_and_these_name_only_existing_metr
             assert!(exists, "{name} does not exist: {expression}");
         }
     }
+}
+
+/// `promtool check metrics` lints names, units and suffixes. It reads the classic text format, in which a counter is described under its full name,
+/// so it gets the descriptions with one sample each rather than the OpenMetrics page.
+#[tokio::test]
+#[ignore = "needs promtool"]
+async fn metric_names_follow_the_prometheus_conventions() {
+    let mut page = String::new();
+    for (name, (kind, help)) in metrics().await {
+        let suffix = if kind == "histogram" { "_count" } else { "" };
+        writeln!(page, "# HELP {name} {help}\n# TYPE {name} {kind}\n{name}{suffix} 0").unwrap();
+    }
+    let file = tempfile::NamedTempFile::new().unwrap();
+    std::fs::write(&file, page).unwrap();
+    let output = Command::new("promtool").args(["check", "metrics"]).stdin(file.reopen().unwrap()).output();
+    let output = output.expect("promtool runs");
+    assert!(output.status.success(), "{output:?}");
 }
 
 /// Prometheus reads the rules, each alert fires in an unhealthy cluster, and none in a healthy one.

@@ -8,7 +8,7 @@ use quorate_e2e::{Cluster, ClusterOptions, TIMEOUT};
 use quorate_raft::types::{GroupId, NodeId};
 use quorate_transport::Frame;
 
-use crate::attacker::{Chance, Hostile, processor_ticks, setting, stolen};
+use crate::attacker::{Attacker, Entropy, cpu_ticks, env_number, steal_identity};
 use crate::workload::load::Load;
 
 /// The sum of the peak resident memory of the first two nodes, in MiB.
@@ -25,12 +25,12 @@ fn peak_memory_mib(cluster: &Cluster) -> u64 {
 /// Regression test: one hostile message could stop every node, or make elections impossible forever (Q07).
 #[tokio::test(flavor = "multi_thread")]
 async fn a_hostile_member_cannot_stop_the_cluster() {
-    let (seconds, seed) = (setting("QUORATE_HOSTILE_SECONDS", 3), setting("QUORATE_HOSTILE_SEED", 1));
+    let (seconds, seed) = (env_number("QUORATE_HOSTILE_SECONDS", 3), env_number("QUORATE_HOSTILE_SEED", 1));
     let mut cluster = Cluster::start(3).unwrap();
     let load = Load::start(&cluster, 2);
     load.progress(100).await;
     cluster.stop(2).unwrap();
-    let mut hostile = Hostile::new(&cluster.peers(), stolen(&cluster.data_dir(2)));
+    let mut hostile = Attacker::new(&cluster.peers(), steal_identity(&cluster.data_dir(2)));
     let look = |node: NodeId| {
         let position = usize::try_from(node.get() - 1).unwrap();
         let metric = |name| cluster.metric(position, name).unwrap();
@@ -40,10 +40,10 @@ async fn a_hostile_member_cannot_stop_the_cluster() {
     let before_mib = peak_memory_mib(&cluster);
     let refused = |node| cluster.metric(node, "quorate_peer_invalid_messages_total").unwrap();
     let (start, duration) = (Instant::now(), Duration::from_secs(seconds));
-    let (mut chance, mut sent) = (Chance(seed), 0);
+    let (mut entropy, mut sent) = (Entropy::new(seed), 0);
     while start.elapsed() < duration || (0..2).any(|node| refused(node) == 0) {
         assert!(start.elapsed() < duration + TIMEOUT, "invalid messages are not counted");
-        sent += hostile.speak(look, &mut chance, Instant::now() + Duration::from_millis(500)).await;
+        sent += hostile.send_until(look, &mut entropy, Instant::now() + Duration::from_millis(500)).await;
     }
     hostile.end().await;
     let served = load.progress(1).await;
@@ -75,10 +75,10 @@ async fn peer_traffic_is_not_decoded_on_the_event_loop() {
         node: NodeId::new(9),
         incarnation: 7,
     };
-    let hostile = Hostile::showing(&cluster.peers(), identity, |_| 7);
-    let before = processor_ticks(&process, "n1 loop");
+    let hostile = Attacker::with_incarnations(&cluster.peers(), identity, |_| 7);
+    let before = cpu_ticks(&process, "n1 loop");
     let (body, started) = (Bytes::from(vec![7; 4 << 20]), Instant::now());
-    while processor_ticks(&process, "n1 links") < 20 {
+    while cpu_ticks(&process, "n1 links") < 20 {
         assert!(
             started.elapsed() < TIMEOUT,
             "the server does not read: {:?}",
@@ -88,7 +88,7 @@ async fn peer_traffic_is_not_decoded_on_the_event_loop() {
         let _ = hostile.links[0].1[0].try_send(Frame { kind: 200, body: body.clone() });
         tokio::time::sleep(Duration::from_millis(1)).await;
     }
-    let used = processor_ticks(&process, "n1 loop") - before;
+    let used = cpu_ticks(&process, "n1 loop") - before;
     assert!(used < 20, "the loop has used {used} clock ticks of CPU time");
     hostile.end().await;
 }

@@ -6,12 +6,12 @@ use crate::support::{
     Cluster, Words, all_connected, bounded, n, new_cluster, shutdown, socket, start, start_all, words,
 };
 
-async fn until(node: &Node<Words>, wanted: impl FnMut(&NodeStatus) -> bool) {
-    bounded(node.wait(wanted)).await.expect("the node runs");
+async fn until(node: &Node<Words>, condition: impl FnMut(&NodeStatus) -> bool) {
+    bounded(node.wait(condition)).await.expect("the node runs");
 }
 
 /// Waits until the node reports a problem with `peer` that contains `words`.
-async fn until_told(node: &Node<Words>, peer: u64, words: &str) {
+async fn until_peer_error(node: &Node<Words>, peer: u64, words: &str) {
     until(node, |status| {
         status.peers.iter().any(|known| {
             known.node == n(peer) && known.last_error.as_ref().is_some_and(|error| error.contains(words))
@@ -25,10 +25,10 @@ async fn rejoined(node: &Node<Words>) {
 }
 
 /// Starts all nodes, commits the word "kept", and waits until every node has applied it.
-async fn with_a_word(cluster: &mut Cluster) -> Vec<Node<Words>> {
+async fn start_with_data(cluster: &mut Cluster) -> Vec<Node<Words>> {
     let nodes = start_all(cluster).await;
     all_connected(&nodes).await;
-    bounded(nodes[0].propose("kept".to_owned())).await.expect("a quorum runs");
+    bounded(nodes[0].propose("kept".to_owned())).await.expect("a quorum is running");
     for node in &nodes {
         assert_eq!(words(node).await, ["kept"]);
     }
@@ -37,18 +37,18 @@ async fn with_a_word(cluster: &mut Cluster) -> Vec<Node<Words>> {
 
 async fn wipe(cluster: &Cluster, node: &Node<Words>) {
     shutdown(&node).await;
-    std::fs::remove_dir_all(cluster.data_dir(node.id())).expect("the directory is free");
+    std::fs::remove_dir_all(cluster.data_dir(node.id())).expect("the directory is unlocked");
 }
 
 /// Two of three initial members used to form a cluster. After one of them lost its disk, it formed a second one with the third. Known bug Q31.
 #[tokio::test]
-async fn a_cluster_forms_only_when_all_initial_members_run() {
+async fn cluster_forms_only_when_all_initial_members_run() {
     let mut cluster = new_cluster(3);
     // Node 3 has a socket, but does not run yet.
     let _unstarted = cluster.builder::<Words>(n(3)).unwrap();
     let (one, two) = (start(&mut cluster, n(1)).await, start(&mut cluster, n(2)).await);
-    until_told(&one, 2, "the peer is up").await;
-    until_told(&one, 3, "waiting for the handshake").await;
+    until_peer_error(&one, 2, "the peer is up").await;
+    until_peer_error(&one, 3, "waiting for the handshake").await;
     assert!(one.status().bootstrapping && one.cluster_id().is_none());
     assert_eq!(one.read_stale(|words| words.0.len()).await.unwrap().value, 0);
     let early = two.submit(quorate::Proposal::new("early".to_owned())).unwrap();
@@ -61,10 +61,10 @@ async fn a_cluster_forms_only_when_all_initial_members_run() {
 }
 
 #[tokio::test]
-async fn each_member_in_turn_loses_its_disk_and_rejoins_by_itself() {
+async fn each_member_can_lose_its_disk_and_rejoin() {
     for size in [2, 3] {
         let mut cluster = new_cluster(size);
-        let mut nodes = with_a_word(&mut cluster).await;
+        let mut nodes = start_with_data(&mut cluster).await;
         let id = nodes[0].cluster_id();
         for (number, node) in cluster.ids().into_iter().zip(&mut nodes) {
             wipe(&cluster, node).await;
@@ -79,7 +79,7 @@ async fn each_member_in_turn_loses_its_disk_and_rejoins_by_itself() {
 #[tokio::test]
 async fn two_empty_members_wait_and_their_old_directories_may_return() {
     let mut cluster = new_cluster(3);
-    let mut nodes = with_a_word(&mut cluster).await;
+    let mut nodes = start_with_data(&mut cluster).await;
     for node in &nodes {
         shutdown(&node).await;
     }
@@ -103,9 +103,9 @@ async fn two_empty_members_wait_and_their_old_directories_may_return() {
 
 /// The old directory has forgotten everything that its successor promised.
 #[tokio::test]
-async fn a_directory_whose_successor_has_rejoined_is_refused() {
+async fn old_directory_is_rejected_once_its_successor_has_rejoined() {
     let mut cluster = new_cluster(3);
-    let nodes = with_a_word(&mut cluster).await;
+    let nodes = start_with_data(&mut cluster).await;
     shutdown(&nodes[2]).await;
     let aside = cluster.data_dir(n(3)).with_extension("aside");
     std::fs::rename(cluster.data_dir(n(3)), &aside).unwrap();
@@ -117,13 +117,13 @@ async fn a_directory_whose_successor_has_rejoined_is_refused() {
         .await;
     wipe(&cluster, &successor).await;
     std::fs::rename(aside, cluster.data_dir(n(3))).unwrap();
-    until_told(&start(&mut cluster, n(3)).await, 1, "newer data directory").await;
+    until_peer_error(&start(&mut cluster, n(3)).await, 1, "newer data directory").await;
 }
 
 #[tokio::test]
 async fn empty_directories_form_a_new_cluster_with_a_new_identity() {
     let mut cluster = new_cluster(3);
-    let nodes = with_a_word(&mut cluster).await;
+    let nodes = start_with_data(&mut cluster).await;
     for node in &nodes {
         wipe(&cluster, node).await;
     }
@@ -132,11 +132,11 @@ async fn empty_directories_form_a_new_cluster_with_a_new_identity() {
     assert_ne!(fresh[0].cluster_id(), nodes[0].cluster_id());
 }
 
-/// Its settings name no other node, so only the calls of the members that joined can keep the founder from starting over.
+/// The founder has no other node in its configuration, so only incoming connections keep it from forming a new cluster.
 #[tokio::test]
-async fn the_only_founder_of_a_cluster_that_has_grown_rejoins_it() {
+async fn sole_founder_rejoins_a_cluster_that_has_grown() {
     let mut cluster = new_cluster(1);
-    let founder = with_a_word(&mut cluster).await.remove(0);
+    let founder = start_with_data(&mut cluster).await.remove(0);
     let socket = socket();
     let member = NewMember::voter(socket.local_addr().unwrap().to_string());
     let id = bounded(founder.add_member(member)).await.unwrap();
@@ -156,12 +156,12 @@ async fn the_only_founder_of_a_cluster_that_has_grown_rejoins_it() {
 }
 
 #[tokio::test]
-async fn another_token_is_named_as_the_problem() {
+async fn token_mismatch_is_reported() {
     let mut cluster = new_cluster(2);
-    let nodes = with_a_word(&mut cluster).await;
+    let nodes = start_with_data(&mut cluster).await;
     shutdown(&nodes[1]).await;
     let start = || cluster.builder::<Words>(n(2)).unwrap().cluster_token("other").start(Words::default());
     assert!(matches!(start().await, Err(StartError::Data { source: LogError::TokenMismatch { .. }, .. })));
     std::fs::remove_dir_all(cluster.data_dir(n(2))).unwrap();
-    until_told(&start().await.unwrap(), 1, "a different cluster token").await;
+    until_peer_error(&start().await.unwrap(), 1, "a different cluster token").await;
 }

@@ -14,34 +14,34 @@ use quorate_replica::wire::PeerMessage;
 use quorate_transport::{Frame, Listener};
 use tokio::sync::mpsc;
 
-use crate::support::attacker::{Chance, Hostile, processor_ticks, setting, shown_to, stolen};
+use crate::support::attacker::{Attacker, Entropy, cpu_ticks, env_number, incarnation_for, steal_identity};
 use crate::support::{
     BOUND, Words, addresses, all_connected, bounded, join, n, new_cluster, settled, start, start_all, stop,
 };
 
-/// Regression test: a single hostile message could stop every node, or make elections impossible for ever.
+/// Regression test: a single hostile message could stop every node, or make elections impossible forever.
 #[tokio::test(flavor = "multi_thread")]
-async fn no_message_of_a_hostile_member_stops_the_others() {
-    let (seconds, seed) = (setting("QUORATE_HOSTILE_SECONDS", 3), setting("QUORATE_HOSTILE_SEED", 1));
+async fn hostile_member_cannot_stop_the_others() {
+    let (seconds, seed) = (env_number("QUORATE_HOSTILE_SECONDS", 3), env_number("QUORATE_HOSTILE_SEED", 1));
     let mut cluster = new_cluster(3);
     let mut nodes = start_all(&mut cluster).await;
     all_connected(&nodes).await;
     for number in 0..200 {
-        bounded(nodes[0].propose(format!("{number}"))).await.expect("all run");
+        bounded(nodes[0].propose(format!("{number}"))).await.expect("all nodes are running");
     }
     stop(&nodes.pop().expect("there are three")).await;
-    let mut hostile = Hostile::new(&addresses(&cluster), stolen(&cluster.data_dir(n(3))));
+    let mut hostile = Attacker::new(&addresses(&cluster), steal_identity(&cluster.data_dir(n(3))));
     let look = |id: NodeId| {
-        let node = nodes.iter().find(|node| node.id() == id).expect("it runs");
+        let node = nodes.iter().find(|node| node.id() == id).expect("the node runs");
         (node.status().term, node.status().last_index)
     };
-    let mut chance = Chance(seed);
+    let mut entropy = Entropy::new(seed);
     let mut sent = 0;
     let begun = Instant::now();
     let refused = |node: &Node<Words>| node.metrics().invalid_messages;
     while begun.elapsed() < Duration::from_secs(seconds) || nodes.iter().any(|node| refused(node) == 0) {
         assert!(begun.elapsed() < Duration::from_secs(seconds) + BOUND, "invalid messages are not counted");
-        sent += hostile.speak(look, &mut chance, Instant::now() + Duration::from_millis(500)).await;
+        sent += hostile.send_until(look, &mut entropy, Instant::now() + Duration::from_millis(500)).await;
     }
     hostile.end().await;
     let cut_off = Instant::now();
@@ -51,7 +51,7 @@ async fn no_message_of_a_hostile_member_stops_the_others() {
     println!(
         "seed {seed}: {sent} messages in {seconds} s; served {served_after:?} after the hostile member was cut off"
     );
-    let words = bounded(nodes[0].read(|words| words.0.clone())).await.expect("it runs");
+    let words = bounded(nodes[0].read(|words| words.0.clone())).await.expect("the node runs");
     assert_eq!(bounded(nodes[1].read(|words| words.0.clone())).await, Ok(words.clone()));
     assert!((0..200).all(|number| words[number] == number.to_string()), "what was acknowledged is there");
     // The directories are intact: each node starts again.
@@ -67,14 +67,14 @@ async fn no_message_of_a_hostile_member_stops_the_others() {
 /// Here node 3 claims to be node 2: it sends node 1 the hash that node 2 uses for node 3. Node 1 must refuse the connection. Otherwise node 3 could
 /// also vote as node 2, and form a quorum alone.
 #[tokio::test(flavor = "multi_thread")]
-async fn a_member_cannot_pass_as_another_one() {
+async fn member_cannot_impersonate_another() {
     let mut cluster = new_cluster(3);
     let mut nodes = start_all(&mut cluster).await;
     all_connected(&nodes).await;
     stop(&nodes.remove(1)).await;
-    let second = stolen(&cluster.data_dir(n(2)));
-    let known_to_third = shown_to(second.incarnation, NodeId::new(3));
-    let hostile = Hostile::showing(&addresses(&cluster), second, move |_| known_to_third);
+    let second = steal_identity(&cluster.data_dir(n(2)));
+    let known_to_third = incarnation_for(second.incarnation, NodeId::new(3));
+    let hostile = Attacker::with_incarnations(&addresses(&cluster), second, move |_| known_to_third);
     let (to, links) = &hostile.links[0];
     assert_eq!(to.get(), 1);
     let refusal = bounded(async {
@@ -93,34 +93,35 @@ async fn a_member_cannot_pass_as_another_one() {
 /// Regression test: handshakes, checksums and decoding ran on the loop's thread, so heavy traffic from a peer delayed the node's heartbeats (Q09).
 #[cfg(target_os = "linux")]
 #[tokio::test(flavor = "multi_thread")]
-async fn what_peers_send_is_decoded_beside_the_loop() {
+async fn peer_traffic_is_decoded_off_the_event_loop() {
     // No other test has a node with this id, so the names of the threads are unique.
     let dir = tempfile::tempdir().expect("a temporary directory");
     let builder = Node::builder(dir.path()).id(n(77)).cluster_token("threads");
-    let node = builder.peers([(n(77), "127.0.0.1:0")]).start(Words::default()).await.expect("it starts");
-    bounded(node.ready()).await.expect("it runs");
+    let node =
+        builder.peers([(n(77), "127.0.0.1:0")]).start(Words::default()).await.expect("the node starts");
+    bounded(node.ready()).await.expect("the node runs");
     let (cluster, group) = (node.cluster_id().unwrap(), GroupId::default());
     let identity = quorate_transport::Identity { cluster, group, node: NodeId::new(78), incarnation: 7 };
-    let hostile = Hostile::showing(&[(77, node.status().peer_address)], identity, |_| 7);
-    let before = processor_ticks("self", "n77 loop");
+    let hostile = Attacker::with_incarnations(&[(77, node.status().peer_address)], identity, |_| 7);
+    let before = cpu_ticks("self", "n77 loop");
     let body = Bytes::from(vec![7; 4 << 20]);
     bounded(async {
-        while processor_ticks("self", "n77 links") < 20 {
+        while cpu_ticks("self", "n77 links") < 20 {
             // Send a large frame of an unknown kind. The node reads and checks the whole frame before it closes the connection.
             let _ = hostile.links[0].1[0].try_send(Frame { kind: 200, body: body.clone() });
             tokio::time::sleep(Duration::from_millis(1)).await;
         }
     })
     .await;
-    let used = processor_ticks("self", "n77 loop") - before;
+    let used = cpu_ticks("self", "n77 loop") - before;
     assert!(used < 20, "the loop has used {used} hundredths of a second meanwhile");
     hostile.end().await;
 }
 
 /// Regression test: a process connected with an id that the cluster had not given to a node yet. Each member stored the incarnation of that process
-/// and refused the real node for ever (Q07).
+/// and refused the real node forever (Q07).
 #[tokio::test(flavor = "multi_thread")]
-async fn a_node_joins_although_somebody_has_used_its_id() {
+async fn impostor_cannot_block_a_future_node_id() {
     let mut cluster = new_cluster(3);
     let nodes = start_all(&mut cluster).await;
     let identity = quorate_transport::Identity {
@@ -129,22 +130,22 @@ async fn a_node_joins_although_somebody_has_used_its_id() {
         node: NodeId::new(4),
         incarnation: 7,
     };
-    let mut stranger = Hostile::new(&addresses(&cluster), identity);
+    let mut outsider = Attacker::new(&addresses(&cluster), identity);
     for _ in 0..6 {
         // Wait for the attacker's six connections: two to each of the three nodes.
-        bounded(stranger.inbox.recv()).await.expect("it connects");
+        bounded(outsider.inbox.recv()).await.expect("it connects");
     }
     let fourth = join(&cluster, &nodes[0], NewMember::voter).await;
     assert_eq!(fourth.id(), n(4));
     settled(&fourth, 4, true).await;
-    stranger.end().await;
+    outsider.end().await;
     assert_eq!(bounded(fourth.propose("from four".into())).await, Ok(1));
 }
 
 /// Regression test: an attacker told the members that node 4 was at the attacker's address. The members connected, stored the attacker's incarnation,
-/// and refused the real node 4 for ever (Q07).
+/// and refused the real node 4 forever (Q07).
 #[tokio::test(flavor = "multi_thread")]
-async fn a_node_joins_although_a_stranger_gave_a_false_address_for_its_id() {
+async fn false_address_cannot_block_a_future_node_id() {
     let mut cluster = new_cluster(3);
     let nodes = start_all(&mut cluster).await;
     let identity = |id| quorate_transport::Identity {
@@ -153,8 +154,8 @@ async fn a_node_joins_although_a_stranger_gave_a_false_address_for_its_id() {
         node: NodeId::new(id),
         incarnation: 7,
     };
-    let stranger = Hostile::new(&addresses(&cluster), identity(9));
-    let impostor = Hostile::new(&addresses(&cluster), identity(4));
+    let outsider = Attacker::new(&addresses(&cluster), identity(9));
+    let impostor = Attacker::new(&addresses(&cluster), identity(4));
     let listener = Listener::bind("127.0.0.1:0").await.expect("a free port");
     let (inbox, _received) = mpsc::channel(1_000);
     let listener = listener.serve(
@@ -168,7 +169,7 @@ async fn a_node_joins_although_a_stranger_gave_a_false_address_for_its_id() {
     let (kind, body) = wire::encode(&PeerMessage::MemberAddresses { members });
     bounded(async {
         while listener.status().connected.len() < 3 {
-            for (_, links) in &stranger.links {
+            for (_, links) in &outsider.links {
                 let _ = links[0].try_send(Frame { kind, body: body.clone() });
             }
             tokio::time::sleep(Duration::from_millis(1)).await;
@@ -179,6 +180,6 @@ async fn a_node_joins_although_a_stranger_gave_a_false_address_for_its_id() {
     assert_eq!(fourth.id(), n(4));
     settled(&fourth, 4, true).await;
     assert_eq!(bounded(fourth.propose("from four".into())).await, Ok(1));
-    stranger.end().await;
+    outsider.end().await;
     impostor.end().await;
 }

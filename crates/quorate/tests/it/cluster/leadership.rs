@@ -1,4 +1,4 @@
-//! Transfers of the leadership between real nodes.
+//! Leadership transfer.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -9,12 +9,12 @@ use quorate::{AdminRefusal, ClusterError, Role, WasApplied};
 use crate::support::{bounded, leader, n, new_cluster, shutdown, start, start_all, stop, transfer_to};
 
 #[tokio::test(flavor = "multi_thread")]
-async fn any_node_can_be_asked_for_another_leader() {
+async fn any_node_can_request_a_leadership_transfer() {
     let mut cluster = new_cluster(3);
     let nodes = start_all(&mut cluster).await;
     for to in [1, 2, 3, 3].map(n) {
-        for asked in &nodes {
-            transfer_to(asked, to).await;
+        for node in &nodes {
+            transfer_to(node, to).await;
         }
         bounded(nodes[0].wait(|status| status.leader == Some(to))).await.expect("the node runs");
     }
@@ -34,52 +34,51 @@ async fn any_node_can_be_asked_for_another_leader() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_node_alone_has_nobody_to_hand_over_to() {
+async fn sole_voter_cannot_transfer_leadership() {
     let mut cluster = new_cluster(1);
     let nodes = start_all(&mut cluster).await;
     let refused = bounded(nodes[0].transfer_leadership()).await;
     assert_eq!(refused, Err(ClusterError::Refused(AdminRefusal::NoSuccessor)));
-    assert_eq!(bounded(nodes[0].transfer_leadership_to(n(1))).await, Ok(n(1)), "it leads already");
+    assert_eq!(bounded(nodes[0].transfer_leadership_to(n(1))).await, Ok(n(1)), "it is already the leader");
     stop(&nodes[0]).await;
 }
 
-/// A leader hands over before it stops, so no caller waits for an election timeout. The test uses a long election timeout, so that a pause on a busy
+/// A leader transfers leadership before it stops, so no caller waits for an election timeout. The test uses a long election timeout, so that a pause on a busy
 /// machine causes no election.
 #[tokio::test(flavor = "multi_thread")]
-async fn a_leader_that_is_stopped_leaves_a_leader_behind() {
+async fn stopping_the_leader_transfers_leadership() {
     let mut cluster = new_cluster(3);
     cluster.config_mut().election_timeout = Duration::from_secs(4);
     let mut nodes = start_all(&mut cluster).await;
     let old = nodes.remove(leader(&nodes).await);
-    let led = bounded(old.wait(|status| status.role == Role::Leader)).await.expect("the node runs");
+    let before = bounded(old.wait(|status| status.role == Role::Leader)).await.expect("the node runs");
     stop(&old).await;
     // Ask the stopped node: its last status cannot show an election that happened after it was gone.
     let last = old.status();
     let next = nodes.iter().find(|node| Some(node.id()) == last.leader);
     let next = next.expect("another node leads when the old leader has stopped");
-    assert_eq!(last.term, led.term + 1, "one election, won at once");
+    assert_eq!(last.term, before.term + 1, "exactly one election took place");
     assert_eq!(bounded(next.propose("served".into())).await, Ok(1));
 }
 
-/// All nodes are stopped and started in turn, as for an upgrade. Meanwhile no caller of the other nodes receives an
-/// error.
+/// While the nodes restart one by one, as in an upgrade, no caller of the other nodes gets an error.
 #[tokio::test(flavor = "multi_thread")]
-async fn a_rolling_restart_fails_nobody() {
+async fn rolling_restart_fails_no_proposals() {
     let mut cluster = new_cluster(3);
     let mut nodes = start_all(&mut cluster).await;
-    let answered = Arc::new(AtomicU64::new(0));
-    for (place, id) in cluster.ids().into_iter().enumerate() {
-        let node = nodes.remove(place);
+    let acknowledged = Arc::new(AtomicU64::new(0));
+    for (index, id) in cluster.ids().into_iter().enumerate() {
+        let node = nodes.remove(index);
         let done = Arc::new(AtomicBool::new(false));
         let callers: Vec<_> = nodes
             .iter()
             .cloned()
             .map(|node| {
-                let (done, answered) = (Arc::clone(&done), Arc::clone(&answered));
+                let (done, acknowledged) = (Arc::clone(&done), Arc::clone(&acknowledged));
                 tokio::spawn(async move {
                     while !done.load(Ordering::SeqCst) {
                         node.propose("word".into()).await?;
-                        answered.fetch_add(1, Ordering::SeqCst);
+                        acknowledged.fetch_add(1, Ordering::SeqCst);
                     }
                     Ok::<(), quorate::ProposeError>(())
                 })
@@ -91,14 +90,14 @@ async fn a_rolling_restart_fails_nobody() {
         bounded(node.ready()).await.expect("the node runs");
         let behind = nodes[0].status().commit_index;
         bounded(node.wait(|status| status.applied_index >= behind)).await.expect("the node runs");
-        nodes.insert(place, node);
+        nodes.insert(index, node);
         done.store(true, Ordering::SeqCst);
         for caller in callers {
             assert_eq!(bounded(caller).await.expect("no panic"), Ok(()));
         }
     }
-    let answered = usize::try_from(answered.load(Ordering::SeqCst)).expect("a count");
-    assert!(answered > 0);
-    let words = bounded(nodes[0].read(|words| words.0.len())).await.expect("the cluster serves");
-    assert_eq!(words, answered, "each answered once, each applied once");
+    let acknowledged = usize::try_from(acknowledged.load(Ordering::SeqCst)).expect("a count");
+    assert!(acknowledged > 0);
+    let words = bounded(nodes[0].read(|words| words.0.len())).await.expect("the cluster is available");
+    assert_eq!(words, acknowledged, "each acknowledged proposal was applied once");
 }

@@ -1,4 +1,4 @@
-//! Changes of the members of a real cluster.
+//! Membership changes.
 
 use std::time::Duration;
 
@@ -10,16 +10,16 @@ use crate::support::{
 };
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_node_joins_a_running_cluster_and_finds_the_others_by_itself() {
+async fn joining_node_discovers_its_peers() {
     let mut cluster = new_cluster(3);
     let mut nodes = start_all(&mut cluster).await;
     for number in 0..20 {
-        bounded(nodes[0].propose(format!("{number}"))).await.expect("the cluster serves");
+        bounded(nodes[0].propose(format!("{number}"))).await.expect("the cluster is available");
     }
     let fourth = join(&cluster, &nodes[0], NewMember::voter).await;
     assert_eq!(fourth.id(), n(4));
     settled(&fourth, 4, true).await;
-    assert_eq!(bounded(fourth.read(|words| words.0.len())).await, Ok(20), "a read on the new node sees all");
+    assert_eq!(bounded(fourth.read(|words| words.0.len())).await, Ok(20), "the new node sees every write");
     assert_eq!(bounded(fourth.propose("from four".into())).await, Ok(21));
     // The new node is a voter like the others, so it can become the leader.
     transfer_to(&fourth, n(4)).await;
@@ -33,23 +33,23 @@ async fn a_node_joins_a_running_cluster_and_finds_the_others_by_itself() {
     assert_eq!(bounded(fourth.propose("again".into())).await, Ok(22));
     nodes.push(fourth);
     all_connected(&nodes).await;
-    let told = bounded(nodes[1].cluster_status(BOUND)).await;
-    let told: Vec<_> =
-        told.iter().map(|member| (member.node, member.status.as_ref().map(|s| s.voter))).collect();
-    assert_eq!(told, (1..=4).map(|id| (n(id), Ok(true))).collect::<Vec<_>>());
+    let statuses = bounded(nodes[1].cluster_status(BOUND)).await;
+    let statuses: Vec<_> =
+        statuses.iter().map(|member| (member.node, member.status.as_ref().map(|s| s.voter))).collect();
+    assert_eq!(statuses, (1..=4).map(|id| (n(id), Ok(true))).collect::<Vec<_>>());
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_cluster_of_one_grows_to_three_and_shrinks_to_another_one() {
+async fn cluster_grows_to_three_and_shrinks_to_a_different_node() {
     let mut cluster = new_cluster(1);
     let mut nodes = start_all(&mut cluster).await;
-    bounded(nodes[0].propose("kept".into())).await.expect("the cluster serves");
+    bounded(nodes[0].propose("kept".into())).await.expect("the cluster is available");
     for members in 2..=3 {
         let node = join(&cluster, &nodes[0], NewMember::voter).await;
         settled(&node, members, true).await;
         nodes.push(node);
     }
-    // The first node is removed although it leads: it hands the leadership over.
+    // Removing the leader makes it transfer leadership first.
     transfer_to(&nodes[0], n(1)).await;
     bounded(nodes[1].remove_member(n(1))).await.expect("it is removed");
     bounded(nodes[1].wait(|status| status.leader.is_some_and(|leader| leader != n(1))))
@@ -69,9 +69,9 @@ async fn a_cluster_of_one_grows_to_three_and_shrinks_to_another_one() {
 /// A node has lost its disk and is replaced by a node with a new id. If the old node starts again with an empty data directory, the members refuse it.
 /// Known bugs R43 and T23.
 #[tokio::test(flavor = "multi_thread")]
-async fn a_dead_node_is_replaced_in_one_request_and_never_comes_back() {
+async fn replaced_node_cannot_come_back() {
     let mut cluster = new_cluster(3);
-    // Use a long election timeout. The test compares terms, and would fail if a pause on a busy machine caused an election.
+    // Use a long election timeout. The test compares terms, and would fail if a pause on a busy host caused an election.
     cluster.config_mut().election_timeout = Duration::from_secs(4);
     let mut nodes = start_all(&mut cluster).await;
     let dead = (leader(&nodes).await + 1) % 3;
@@ -81,22 +81,22 @@ async fn a_dead_node_is_replaced_in_one_request_and_never_comes_back() {
     settled(&fourth, 3, true).await;
     bounded(nodes[0].wait(|status| status.peers.iter().all(|peer| peer.node != dead_id)))
         .await
-        .expect("it runs");
-    std::fs::remove_dir_all(cluster.data_dir(dead_id)).expect("its directory is there");
+        .expect("the node runs");
+    std::fs::remove_dir_all(cluster.data_dir(dead_id)).expect("its directory exists");
     let ghost = start(&mut cluster, dead_id).await;
     let term = nodes[0].status().term;
     assert_eq!(bounded(fourth.propose("served".into())).await, Ok(1));
     let refused = |status: &quorate::NodeStatus| status.peers.iter().all(|peer| peer.last_error.is_some());
     bounded(ghost.wait(refused)).await.expect("the ghost runs");
     assert_eq!(ghost.status().leader, None);
-    assert_eq!(nodes[0].status().term, term, "it disturbs nobody");
+    assert_eq!(nodes[0].status().term, term, "the removed node causes no election");
     let again = bounded(nodes[0].add_member(NewMember::voter("127.0.0.1:1").with_id(dead_id))).await;
     let next = ClusterError::Refused(AdminRefusal::IdUsed { node: dead_id, next: n(5) });
     assert_eq!(again, Err(next));
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_learner_serves_and_does_not_count() {
+async fn learner_serves_requests_but_does_not_count_towards_quorum() {
     let mut cluster = new_cluster(1);
     let nodes = start_all(&mut cluster).await;
     let learner = join(&cluster, &nodes[0], NewMember::learner).await;

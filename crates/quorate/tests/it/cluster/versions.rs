@@ -1,4 +1,4 @@
-//! Nodes of two releases in one cluster, over real sockets. The older release is the same binary with a lower feature level.
+//! Clusters that mix two releases. The older release is the same binary with a lower feature level.
 
 use quorate::recovery::Survey;
 use quorate::{Context, NewMember, Node, NodeError, NodeId, Snapshot, StateMachine};
@@ -9,9 +9,9 @@ use crate::support::{
 };
 
 /// The state machine `Words` as of the previous release: it understands only feature level 1.
-struct Before(Words);
+struct OldRelease(Words);
 
-impl StateMachine for Before {
+impl StateMachine for OldRelease {
     type Command = String;
     type Reply = u64;
 
@@ -40,30 +40,34 @@ async fn at_level(nodes: &[Node<Words>], level: u16) {
 /// member reports a higher level. Then the level rises automatically, and an older binary stops before it applies a newer command. Known bugs T60,
 /// R47.
 #[tokio::test(flavor = "multi_thread")]
-async fn the_feature_level_rises_when_every_member_understands_it_and_an_older_binary_stops() {
+async fn feature_level_rises_once_all_members_support_it() {
     let mut cluster = new_cluster(3);
     let first = start(&mut cluster, n(1)).await;
     let second = start(&mut cluster, n(2)).await;
     cluster.config_mut().max_feature_level = Some(1);
-    let held = start(&mut cluster, n(3)).await;
-    bounded(held.ready()).await.expect("the node runs");
+    let capped = start(&mut cluster, n(3)).await;
+    bounded(capped.ready()).await.expect("the node runs");
     for number in 0..20 {
-        bounded(first.propose(format!("{number}"))).await.expect("a quorum runs");
+        bounded(first.propose(format!("{number}"))).await.expect("a quorum is running");
     }
-    let nodes = [first, second, held];
+    let nodes = [first, second, capped];
     at_level(&nodes, 1).await;
-    let said: Vec<u16> = nodes.iter().map(|node| node.status().max_feature_level).collect();
-    assert_eq!(said, [2, 2, 1]);
-    let [first, second, held] = nodes;
-    stop(&held).await;
-    drop(held);
+    let levels: Vec<u16> = nodes.iter().map(|node| node.status().max_feature_level).collect();
+    assert_eq!(levels, [2, 2, 1]);
+    let [first, second, capped] = nodes;
+    stop(&capped).await;
+    drop(capped);
     cluster.config_mut().max_feature_level = None;
     let third = start(&mut cluster, n(3)).await;
     at_level(&[first.clone(), second.clone(), third.clone()], 2).await;
     stop(&third).await;
     drop(third);
-    let older =
-        cluster.builder::<Before>(n(3)).unwrap().start(Before(Words::default())).await.expect("it starts");
+    let older = cluster
+        .builder::<OldRelease>(n(3))
+        .unwrap()
+        .start(OldRelease(Words::default()))
+        .await
+        .expect("the node starts");
     let cause = failure(&older).await;
     assert!(matches!(cause, NodeError::BinaryTooOld(_)), "{cause}");
     assert!(cause.to_string().contains("feature level 2"), "{cause}");
@@ -71,7 +75,7 @@ async fn the_feature_level_rises_when_every_member_understands_it_and_an_older_b
     drop(older);
     let again = start(&mut cluster, n(3)).await;
     bounded(again.ready()).await.expect("the node runs");
-    let all = bounded(again.read(|words| words.0.len())).await.expect("a quorum runs");
+    let all = bounded(again.read(|words| words.0.len())).await.expect("a quorum is running");
     assert_eq!(all, 20);
     at_level(&[first, second, again], 2).await;
 }
@@ -92,15 +96,15 @@ async fn one_at_level_two() -> (Cluster, Node<Words>) {
 
 /// Regression test: for a snapshot that was too new, the older binary reported a damaged data directory and advised to replace the node (Q05).
 #[tokio::test(flavor = "multi_thread")]
-async fn an_older_binary_says_that_the_snapshot_on_its_disk_is_too_new_and_changes_nothing() {
+async fn older_binary_rejects_a_newer_local_snapshot() {
     let (mut cluster, node) = one_at_level_two().await;
     stop(&node).await;
     drop(node);
-    let started = cluster.builder::<Before>(n(1)).unwrap().start(Before(Words::default())).await;
+    let started = cluster.builder::<OldRelease>(n(1)).unwrap().start(OldRelease(Words::default())).await;
     let refused = started.map(drop).expect_err("it does not understand its state");
-    let said = refused.to_string();
-    assert!(said.contains("feature level 2") && said.contains("newer binary"), "{said}");
-    assert!(!said.contains("damaged") && !said.contains("replace"), "{said}");
+    let message = refused.to_string();
+    assert!(message.contains("feature level 2") && message.contains("newer binary"), "{message}");
+    assert!(!message.contains("damaged") && !message.contains("replace"), "{message}");
     let directories = [cluster.data_dir(n(1))];
     let refused = Survey::open(&directories, 1)
         .check()
@@ -108,24 +112,24 @@ async fn an_older_binary_says_that_the_snapshot_on_its_disk_is_too_new_and_chang
         .to_string();
     assert!(refused.contains("feature level 2") && refused.contains("newer binary"), "{refused}");
     let again = start(&mut cluster, n(1)).await;
-    assert!(bounded(again.read(|words| words.0.len())).await.expect("it leads") > 0);
+    assert!(bounded(again.read(|words| words.0.len())).await.expect("the node is the leader") > 0);
 }
 
 /// Regression test: the older binary fetched a snapshot that was too new, replaced its log with it, and reported a failed disk (Q05).
 #[tokio::test(flavor = "multi_thread")]
-async fn an_older_binary_does_not_fetch_a_snapshot_that_is_too_new() {
+async fn older_binary_does_not_fetch_a_newer_snapshot() {
     let (cluster, node) = one_at_level_two().await;
-    let (id, said) = join_until_stopped(&cluster, &node, Before(Words::default())).await;
-    assert!(said.contains("feature level 2") && said.contains("newer binary"), "{said}");
-    assert!(said.contains("nothing is wrong with"), "{said}");
+    let (id, message) = join_until_stopped(&cluster, &node, OldRelease(Words::default())).await;
+    assert!(message.contains("feature level 2") && message.contains("newer binary"), "{message}");
+    assert!(message.contains("nothing is wrong with"), "{message}");
     let left = std::fs::read_dir(cluster.data_dir(id).join("snapshot")).expect("a directory").count();
     assert_eq!(left, 0, "nothing was fetched");
 }
 
 /// Simulates an incompatible version of the test state machine `Words`: its `restore` method always fails.
-struct Changed;
+struct Incompatible;
 
-impl StateMachine for Changed {
+impl StateMachine for Incompatible {
     type Command = String;
     type Reply = ();
 
@@ -146,22 +150,22 @@ impl StateMachine for Changed {
 
 /// Regression test: an error of the application's `restore` was reported as a damaged disk, with the advice to replace the node.
 #[tokio::test(flavor = "multi_thread")]
-async fn an_error_of_restore_is_no_damage_of_the_disk() {
+async fn restore_error_is_not_reported_as_corruption() {
     let (cluster, node) = one_at_level_two().await;
     stop(&node).await;
     drop(node);
-    let started = cluster.builder::<Changed>(n(1)).unwrap().start(Changed).await;
-    let said = started.map(drop).expect_err("it cannot read its state").to_string();
-    assert!(said.contains("missing field") && said.contains("StateMachine::restore"), "{said}");
-    assert!(!said.contains("damaged") && !said.contains("replace"), "{said}");
+    let started = cluster.builder::<Incompatible>(n(1)).unwrap().start(Incompatible).await;
+    let message = started.map(drop).expect_err("it cannot read its state").to_string();
+    assert!(message.contains("missing field") && message.contains("StateMachine::restore"), "{message}");
+    assert!(!message.contains("damaged") && !message.contains("replace"), "{message}");
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn an_error_of_restore_for_the_snapshot_of_a_peer_is_no_failure_of_the_disk() {
+async fn restore_error_on_a_peer_snapshot_is_not_a_disk_failure() {
     let (cluster, node) = one_at_level_two().await;
-    let (_, said) = join_until_stopped(&cluster, &node, Changed).await;
-    assert!(said.contains("missing field") && said.contains("StateMachine::restore"), "{said}");
-    assert!(!said.contains("disk failed"), "{said}");
+    let (_, message) = join_until_stopped(&cluster, &node, Incompatible).await;
+    assert!(message.contains("missing field") && message.contains("StateMachine::restore"), "{message}");
+    assert!(!message.contains("disk failed"), "{message}");
 }
 
 /// Adds a node that runs `machine` to the cluster, and waits until that node stops. Returns its id and its error message.

@@ -1,4 +1,4 @@
-//! The errors that an application receives: for wrong settings, directories and peers, and for defects in its own code.
+//! The errors that an application gets for invalid configuration, unusable directories, and bugs in its own code.
 
 use std::io::Read;
 
@@ -13,7 +13,7 @@ use crate::support::{BOUND, Words, all_connected, bounded, failure, n, new_clust
 
 /// A panic in the state machine stops the node, and all waiting callers receive an error. Known bugs R66 and T38.
 #[tokio::test(flavor = "multi_thread")]
-async fn a_panic_in_apply_stops_the_node_with_the_cause_and_no_caller_waits_for_ever() {
+async fn panic_in_apply_stops_the_node_and_fails_all_callers() {
     let mut cluster = new_cluster(1);
     let node = start(&mut cluster, n(1)).await;
     bounded(node.ready()).await.expect("the node runs");
@@ -21,7 +21,7 @@ async fn a_panic_in_apply_stops_the_node_with_the_cause_and_no_caller_waits_for_
     let failed = bounded(node.propose("panic now".into())).await.expect_err("apply panicked");
     assert_eq!(failed.applied(), WasApplied::Unknown, "{failed}");
     for (node, number) in waiting {
-        let after = bounded(node.propose(format!("{number}"))).await.expect_err("the node is going down");
+        let after = bounded(node.propose(format!("{number}"))).await.expect_err("the node is stopping");
         assert!(matches!(after, ProposeError::Stopped { .. }), "{after}");
     }
     let cause = failure(&node).await;
@@ -34,42 +34,42 @@ async fn a_panic_in_apply_stops_the_node_with_the_cause_and_no_caller_waits_for_
 
 /// A node whose state differs from the others must stop.
 #[tokio::test(flavor = "multi_thread")]
-async fn a_node_whose_state_differs_from_that_of_a_quorum_stops_and_says_so() {
+async fn diverged_node_stops_and_reports_it() {
     let mut cluster = new_cluster(3);
-    let ghost = Words(vec!["what no other node has".to_string()]);
-    let odd = cluster.builder(n(3)).unwrap().start(ghost).await.expect("the node starts");
-    let sound = [start(&mut cluster, n(1)).await, start(&mut cluster, n(2)).await];
+    let ghost = Words(vec!["only on this node".to_string()]);
+    let diverged = cluster.builder(n(3)).unwrap().start(ghost).await.expect("the node starts");
+    let healthy = [start(&mut cluster, n(1)).await, start(&mut cluster, n(2)).await];
     // Node 3 started with a different state than the other nodes. After 100 entries, the nodes have compared their state hashes. Until that
     // comparison, node 3 may be the leader, and callers may see its state.
     for number in 0..100 {
-        bounded(sound[0].propose(format!("{number}"))).await.expect("two of three nodes are a quorum");
+        bounded(healthy[0].propose(format!("{number}"))).await.expect("two of three nodes are a quorum");
     }
-    let cause = failure(&odd).await;
-    let NodeError::Diverged { index, peers } = &cause else { panic!("another cause: {cause}") };
+    let cause = failure(&diverged).await;
+    let NodeError::Diverged { index, peers } = &cause else { panic!("unexpected cause: {cause}") };
     assert_eq!((index.0, peers.as_slice()), (64, &[n(1), n(2)][..]), "{cause}");
-    bounded(sound[1].propose("the others go on".into())).await.expect("two of three nodes are a quorum");
-    assert_eq!(bounded(sound[0].read(|words| words.0.len())).await, Ok(101));
+    bounded(healthy[1].propose("the others go on".into())).await.expect("two of three nodes are a quorum");
+    assert_eq!(bounded(healthy[0].read(|words| words.0.len())).await, Ok(101));
     // A supervisor restarts the node. It must not serve its state again, but it may start over.
     assert!(matches!(
         cluster.start_node(n(3)).await,
         Err(StartError::Data { source: LogError::Diverged, .. })
     ));
-    std::fs::remove_dir_all(cluster.data_dir(n(3))).expect("the directory is free");
+    std::fs::remove_dir_all(cluster.data_dir(n(3))).expect("the directory is unlocked");
     assert_eq!(bounded(start(&mut cluster, n(3)).await.read(|words| words.0.len())).await, Ok(101));
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_panic_in_a_read_is_the_callers_own() {
+async fn panic_in_a_read_propagates_to_the_caller() {
     let mut cluster = new_cluster(1);
     let node = start(&mut cluster, n(1)).await;
     let reader = node.clone();
     let read = tokio::spawn(async move { reader.read(|_: &Words| panic!("the caller's own")).await });
-    assert!(bounded(read).await.expect_err("the panic goes on in the caller").is_panic());
+    assert!(bounded(read).await.expect_err("the panic resumes in the caller").is_panic());
     assert_eq!(bounded(node.propose("still here".into())).await, Ok(1));
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_directory_belongs_to_one_process_one_node_and_one_cluster() {
+async fn data_directory_is_locked_and_bound_to_its_cluster() {
     let mut cluster = new_cluster(1);
     let node = start_all(&mut cluster).await.remove(0);
     let check = async |id: u64, token: &str| {
@@ -80,7 +80,7 @@ async fn a_directory_belongs_to_one_process_one_node_and_one_cluster() {
         match builder.start(Words::default()).await {
             Ok(_) => panic!("the directory is not free for node {id} of {token}"),
             Err(StartError::Data { source, .. }) => source,
-            Err(other) => panic!("another error: {other}"),
+            Err(other) => panic!("unexpected error: {other}"),
         }
     };
     assert!(matches!(check(1, "quorate").await, LogError::InUse));
@@ -94,12 +94,12 @@ async fn a_directory_belongs_to_one_process_one_node_and_one_cluster() {
 async fn wiped_nodes_form_no_new_cluster_while_a_member_has_the_data() {
     let mut cluster = new_cluster(3);
     let mut nodes = start_all(&mut cluster).await;
-    bounded(nodes[0].propose("kept".into())).await.expect("a quorum is there");
+    bounded(nodes[0].propose("kept".into())).await.expect("a quorum is running");
     all_connected(&nodes).await;
     let mut wiped = Vec::new();
     for id in [n(3), n(2)] {
         stop(&nodes.pop().expect("three nodes")).await;
-        std::fs::remove_dir_all(cluster.data_dir(id)).expect("the directory is free");
+        std::fs::remove_dir_all(cluster.data_dir(id)).expect("the directory is unlocked");
         wiped.push(start(&mut cluster, id).await);
     }
     for node in &wiped {
@@ -110,24 +110,24 @@ async fn wiped_nodes_form_no_new_cluster_while_a_member_has_the_data() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn settings_that_make_no_sense_are_named() {
+async fn invalid_peer_lists_are_rejected() {
     let dir = tempfile::tempdir().expect("a temporary directory");
-    let check = async |id: u64, members: Vec<(u64, &str)>, wanted: &str| match Node::builder(dir.path())
+    let check = async |id: u64, members: Vec<(u64, &str)>, expected: &str| match Node::builder(dir.path())
         .id(n(id))
         .peers(members.into_iter().map(|(id, address)| (n(id), address)))
         .start(Words::default())
         .await
     {
-        Err(StartError::Config(error)) => assert!(error.to_string().contains(wanted), "{error}"),
-        Err(other) => panic!("another error: {other}"),
-        Ok(_) => panic!("it started without {wanted}"),
+        Err(StartError::Config(error)) => assert!(error.to_string().contains(expected), "{error}"),
+        Err(other) => panic!("unexpected error: {other}"),
+        Ok(_) => panic!("it started without {expected}"),
     };
     check(2, vec![(1, "127.0.0.1:0")], "not among the members").await;
     check(1, vec![(1, "127.0.0.1:0"), (1, "127.0.0.1:0")], "two members").await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_port_in_use_and_a_directory_that_cannot_be_made_are_told_apart() {
+async fn listen_and_data_directory_errors_are_distinct() {
     let taken = std::net::TcpListener::bind("127.0.0.1:0").expect("a free port");
     let address = taken.local_addr().expect("bound").to_string();
     let dir = tempfile::tempdir().expect("a temporary directory");
@@ -135,7 +135,7 @@ async fn a_port_in_use_and_a_directory_that_cannot_be_made_are_told_apart() {
         Node::builder(dir.path().join("a")).peers([(n(1), address.clone())]).start(Words::default()).await;
     match in_use {
         Err(error @ StartError::Listen { .. }) => assert!(error.to_string().contains(&address), "{error}"),
-        Err(other) => panic!("another error: {other}"),
+        Err(other) => panic!("unexpected error: {other}"),
         Ok(_) => panic!("the port is taken"),
     }
     let file = dir.path().join("file");
@@ -146,7 +146,7 @@ async fn a_port_in_use_and_a_directory_that_cannot_be_made_are_told_apart() {
 
 /// Reads share the applier's queue with committed entries. When slow reads pile up, new reads are refused, so that the entries still fit.
 #[tokio::test(flavor = "multi_thread")]
-async fn more_slow_reads_than_a_node_takes_are_refused_and_do_not_stop_it() {
+async fn excess_reads_are_rejected_without_stopping_the_node() {
     let mut cluster = new_cluster(1);
     let node = start(&mut cluster, n(1)).await;
     assert_eq!(bounded(node.propose("first".into())).await, Ok(1));
@@ -225,7 +225,7 @@ impl StateMachine for NewerReplies {
 /// The error must say that the command was applied. Otherwise the caller would send it again, and it would be applied
 /// twice.
 #[tokio::test(flavor = "multi_thread")]
-async fn a_reply_that_does_not_decode_is_told_as_applied() {
+async fn undecodable_reply_is_reported_as_applied() {
     let dir = tempfile::tempdir().expect("a temporary directory");
     let node = Node::builder(dir.path()).start(NewerReplies::default()).await.expect("the node starts");
     let error = bounded(node.propose("once".into())).await.expect_err("the reply is of a newer version");
@@ -242,15 +242,15 @@ fn entry_to_skip(cause: &NodeError) -> String {
 
 /// Regression test: one command that panicked in `apply` stopped all nodes at every start, and only a new binary helped (Q20).
 #[tokio::test(flavor = "multi_thread")]
-async fn nodes_that_panic_in_apply_get_past_the_entry_when_all_of_them_skip_it() {
+async fn skip_entry_gets_a_cluster_past_a_panicking_command() {
     let mut cluster = new_cluster(3);
     let nodes = start_all(&mut cluster).await;
-    bounded(nodes[0].propose("before".into())).await.expect("the cluster serves");
+    bounded(nodes[0].propose("before".into())).await.expect("the cluster is available");
     let mut proposal = quorate::Proposal::new("panic now".to_string());
     proposal.request_id = Some(quorate::RequestId::Key(Bytes::from_static(b"one key")));
     let again = proposal.clone();
-    let asked = nodes[0].clone();
-    let waits = tokio::spawn(async move { asked.propose_with(proposal).await.map(drop) });
+    let node = nodes[0].clone();
+    let waits = tokio::spawn(async move { node.propose_with(proposal).await.map(drop) });
     let cause = bounded(async {
         tokio::select! {
             cause = nodes[0].stopped() => cause,
@@ -270,11 +270,23 @@ async fn nodes_that_panic_in_apply_get_past_the_entry_when_all_of_them_skip_it()
     // node 1 does not skip the entry, and panics again.
     let (id, _) = name.rsplit_once(':').expect("a checksum is part of the name");
     let wrong = cluster.builder(n(1)).unwrap().skip_entry(format!("{id}:0")).start(Words::default()).await;
-    let wrong = wrong.expect("it starts");
+    let wrong = wrong.expect("the node starts");
     let nodes = [
         wrong,
-        cluster.builder(n(2)).unwrap().skip_entry(&name).start(Words::default()).await.expect("it starts"),
-        cluster.builder(n(3)).unwrap().skip_entry(&name).start(Words::default()).await.expect("it starts"),
+        cluster
+            .builder(n(2))
+            .unwrap()
+            .skip_entry(&name)
+            .start(Words::default())
+            .await
+            .expect("the node starts"),
+        cluster
+            .builder(n(3))
+            .unwrap()
+            .skip_entry(&name)
+            .start(Words::default())
+            .await
+            .expect("the node starts"),
     ];
     assert_eq!(entry_to_skip(&failure(&nodes[0]).await), name);
     let repeated = bounded(nodes[1].propose_with(again)).await.expect_err("it is never applied");
@@ -308,9 +320,9 @@ impl StateMachine for Checked {
 
 /// A node calls `StateMachine::check` before it appends a command to the log. So an application can refuse a command that would panic in `apply` (bug Q20).
 #[tokio::test(flavor = "multi_thread")]
-async fn a_command_that_the_check_refuses_never_enters_the_log() {
+async fn command_that_fails_the_check_never_enters_the_log() {
     let dir = tempfile::tempdir().expect("a temporary directory");
-    let node = Node::builder(dir.path()).start(Checked(Words::default())).await.expect("it starts");
+    let node = Node::builder(dir.path()).start(Checked(Words::default())).await.expect("the node starts");
     assert_eq!(bounded(node.propose("one".into())).await, Ok(1));
     let last = async || bounded(node.read_stale(|_| ())).await.expect("the node runs").applied.index;
     let before = last().await;

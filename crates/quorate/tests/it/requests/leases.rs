@@ -22,20 +22,20 @@ fn confirmed(node: &Node<Words>, method: &str) -> u64 {
 
 /// Reads on followers also use the lease: the leader answers their read requests at once.
 #[tokio::test(flavor = "multi_thread")]
-async fn reads_on_every_node_are_answered_by_the_lease() {
+async fn reads_on_every_node_use_the_lease() {
     let mut cluster = new_cluster(3);
     cluster.config_mut().read_mode = ReadMode::Lease;
     let nodes = start_all(&mut cluster).await;
-    // Repeat until ten reads have used a lease. On a busy machine the leader may change, and late heartbeats can let the lease expire.
+    // Repeat until ten reads have used a lease. On a busy host the leader may change, and late heartbeats can let the lease expire.
     let (begin, mut written) = (Instant::now(), 0);
     while nodes.iter().map(|node| confirmed(node, "lease")).sum::<u64>() < 10
         || nodes.iter().all(|node| node.status().lease.is_none())
     {
         assert!(begin.elapsed() < BOUND, "no read uses a lease");
-        written = bounded(nodes[0].propose("word".into())).await.expect("a leader is there");
+        written = bounded(nodes[0].propose("word".into())).await.expect("there is a leader");
         for node in &nodes {
             let seen =
-                bounded(node.read(|words: &Words| words.0.len() as u64)).await.expect("a leader is there");
+                bounded(node.read(|words: &Words| words.0.len() as u64)).await.expect("there is a leader");
             assert_eq!(seen, written, "a read sees what was acknowledged before it");
         }
     }
@@ -47,13 +47,13 @@ async fn reads_on_every_node_are_answered_by_the_lease() {
 
 /// Without leases no read depends on a clock.
 #[tokio::test(flavor = "multi_thread")]
-async fn without_leases_every_read_takes_a_round() {
+async fn reads_use_read_index_by_default() {
     let mut cluster = new_cluster(3);
     let nodes = start_all(&mut cluster).await;
     // Keep reading until a metric counts a read, because nodes publish their metrics with a delay.
     while nodes.iter().all(|node| confirmed(node, "read_index") == 0) {
         for node in &nodes {
-            bounded(node.read(|words: &Words| words.0.len())).await.expect("a leader is there");
+            bounded(node.read(|words: &Words| words.0.len())).await.expect("there is a leader");
         }
     }
     for node in &nodes {

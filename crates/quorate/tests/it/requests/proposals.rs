@@ -5,33 +5,33 @@ use quorate::{Proposal, ProposeError, ReadError, RequestId, StepKind};
 use crate::support::{BOUND, all_connected, bounded, leader, n, new_cluster, start, start_all, stop, words};
 
 #[tokio::test(flavor = "multi_thread")]
-async fn any_node_takes_proposals_and_every_node_reads_what_was_answered() {
+async fn every_node_accepts_proposals_and_reads_linearizably() {
     let mut cluster = new_cluster(3);
     let nodes = start_all(&mut cluster).await;
     for (count, node) in (1_u64..).zip(&nodes) {
-        let reply = bounded(node.propose(format!("from {count}"))).await.expect("a quorum is there");
+        let reply = bounded(node.propose(format!("from {count}"))).await.expect("a quorum is running");
         assert_eq!(reply, count);
         for reader in &nodes {
             assert_eq!(
                 words(reader).await.len() as u64,
                 count,
-                "a read sees every proposal answered before it"
+                "a read sees every proposal acknowledged before it"
             );
         }
     }
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn what_was_answered_survives_the_leader_and_a_restart_of_all() {
+async fn acknowledged_writes_survive_failover_and_a_full_restart() {
     let mut cluster = new_cluster(3);
     let mut nodes = start_all(&mut cluster).await;
-    bounded(nodes[0].propose("first".into())).await.expect("a quorum is there");
+    bounded(nodes[0].propose("first".into())).await.expect("a quorum is running");
     let gone = leader(&nodes).await;
     let gone_id = nodes[gone].id();
     stop(&nodes.remove(gone)).await;
     assert_eq!(bounded(nodes[0].propose("second".into())).await.expect("two of three remain"), 2);
     nodes.push(start(&mut cluster, gone_id).await);
-    assert_eq!(words(&nodes[2]).await, ["first", "second"], "the node that was away has both");
+    assert_eq!(words(&nodes[2]).await, ["first", "second"], "the restarted node has caught up");
     for node in nodes.drain(..) {
         stop(&node).await;
     }
@@ -42,7 +42,7 @@ async fn what_was_answered_survives_the_leader_and_a_restart_of_all() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_single_node_is_a_cluster_and_keeps_its_data() {
+async fn single_node_keeps_its_data_across_restarts() {
     let mut cluster = new_cluster(1);
     let node = start(&mut cluster, n(1)).await;
     assert_eq!(bounded(node.propose("alone".into())).await, Ok(1));
@@ -53,7 +53,7 @@ async fn a_single_node_is_a_cluster_and_keeps_its_data() {
 
 /// Regression test: the replica ignored the configured `max_command_bytes` and kept its own default of 1 MiB.
 #[tokio::test(flavor = "multi_thread")]
-async fn a_command_may_be_as_large_as_the_configuration_says() {
+async fn max_command_bytes_can_be_raised() {
     let mut cluster = new_cluster(1);
     cluster.config_mut().max_command_bytes = 2 << 20;
     cluster.config_mut().segment_bytes = 8 << 20;
@@ -68,7 +68,7 @@ async fn a_command_may_be_as_large_as_the_configuration_says() {
 
 /// While the inbox is at its byte limit, new proposals are refused at once. Refused proposals do not count against the limit.
 #[tokio::test(flavor = "multi_thread")]
-async fn an_inbox_full_of_bytes_refuses_at_once_and_forgets_nothing_that_it_took() {
+async fn full_inbox_rejects_new_proposals_and_keeps_accepted_ones() {
     let mut cluster = new_cluster(1);
     cluster.config_mut().max_command_bytes = 1 << 20;
     cluster.config_mut().max_inbox_bytes = 2 << 20;
@@ -84,23 +84,23 @@ async fn an_inbox_full_of_bytes_refuses_at_once_and_forgets_nothing_that_it_took
         match bounded(caller).await.expect("no panic") {
             Ok(_) => kept += 1,
             Err(error) => {
-                assert_eq!(error, ProposeError::Overloaded, "nothing happened, and the caller is told so")
+                assert_eq!(error, ProposeError::Overloaded, "the error says that nothing was applied")
             }
         }
     }
-    assert!(kept >= 2, "as many as the budget holds got in: {kept}");
-    let whole = bounded(node.propose("y".repeat(1 << 20))).await.expect("all room is free again");
-    assert_eq!(whole, kept + 1, "exactly those that were answered were applied");
+    assert!(kept >= 2, "the budget holds two commands, but only {kept} were accepted");
+    let whole = bounded(node.propose("y".repeat(1 << 20))).await.expect("the budget is free again");
+    assert_eq!(whole, kept + 1, "exactly the accepted proposals were applied");
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn the_same_request_id_gets_the_first_answer_also_after_a_leader_change_and_a_restart() {
+async fn retry_gets_the_original_reply_after_failover_and_restart() {
     let mut cluster = new_cluster(3);
     let mut nodes = start_all(&mut cluster).await;
-    bounded(nodes[0].open_session(7)).await.expect("a quorum is there");
+    bounded(nodes[0].open_session(7)).await.expect("a quorum is running");
     let id = RequestId::Session { session: 7, sequence: 1, acknowledged: 0 };
     let request = |word: &str| Proposal::new(word.to_string()).with_request_id(id.clone());
-    let first = bounded(nodes[0].propose_with(request("once"))).await.expect("a quorum is there").reply;
+    let first = bounded(nodes[0].propose_with(request("once"))).await.expect("a quorum is running").reply;
     let gone = leader(&nodes).await;
     let gone_id = nodes[gone].id();
     stop(&nodes.remove(gone)).await;
@@ -115,24 +115,28 @@ async fn the_same_request_id_gets_the_first_answer_also_after_a_leader_change_an
         );
     }
     let back = start(&mut cluster, gone_id).await;
-    assert_eq!(bounded(back.propose_with(request("once"))).await.expect("all are there").reply, first);
+    assert_eq!(
+        bounded(back.propose_with(request("once"))).await.expect("all nodes are running").reply,
+        first
+    );
     assert_eq!(words(&back).await, ["once"]);
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn explain_names_each_step_of_a_forwarded_proposal() {
+async fn explain_lists_each_step_of_a_forwarded_proposal() {
     let mut cluster = new_cluster(3);
     let nodes = start_all(&mut cluster).await;
     // A follower may have become the leader meanwhile: then the test asks another node.
     let steps = loop {
         let (led, term) = (leader(&nodes).await, nodes[0].status().term);
         let proposal = Proposal::new("explained".to_string()).explained();
-        let told = bounded(nodes[(led + 1) % 3].propose_with(proposal)).await.expect("a quorum is there");
+        let proposed =
+            bounded(nodes[(led + 1) % 3].propose_with(proposal)).await.expect("a quorum is running");
         if leader(&nodes).await == led && nodes[0].status().term == term {
-            break told.steps.expect("steps were asked for");
+            break proposed.steps.expect("steps were requested");
         }
     };
-    let has = |wanted: fn(&StepKind) -> bool| steps.iter().any(|step| wanted(&step.kind));
+    let has = |expected: fn(&StepKind) -> bool| steps.iter().any(|step| expected(&step.kind));
     assert!(has(|step| matches!(step, StepKind::Accepted)), "{steps:?}");
     assert!(has(|step| matches!(step, StepKind::Forwarded { .. })), "{steps:?}");
     assert!(has(|step| matches!(step, StepKind::Appended { .. })), "{steps:?}");
@@ -143,7 +147,7 @@ async fn explain_names_each_step_of_a_forwarded_proposal() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_command_above_the_limit_is_refused_before_anything_happens() {
+async fn oversized_command_is_rejected_up_front() {
     let mut cluster = new_cluster(1);
     let node = start(&mut cluster, n(1)).await;
     bounded(node.ready()).await.expect("the node runs");
@@ -154,7 +158,7 @@ async fn a_command_above_the_limit_is_refused_before_anything_happens() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_thousand_proposals_in_flight_are_each_applied_once() {
+async fn concurrent_proposals_are_each_applied_once() {
     let mut cluster = new_cluster(3);
     let nodes = start_all(&mut cluster).await;
     let tasks: Vec<_> = (0..1000)
@@ -164,7 +168,7 @@ async fn a_thousand_proposals_in_flight_are_each_applied_once() {
         })
         .collect();
     for task in tasks {
-        bounded(task).await.expect("no client panics").expect("a quorum is there");
+        bounded(task).await.expect("no client panics").expect("a quorum is running");
     }
     let mut seen: Vec<usize> =
         words(&nodes[0]).await.iter().map(|word| word.parse().expect("a number")).collect();
@@ -173,7 +177,7 @@ async fn a_thousand_proposals_in_flight_are_each_applied_once() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn cluster_status_tells_what_was_reached_and_why_the_rest_was_not() {
+async fn cluster_status_reports_unreachable_members() {
     let mut cluster = new_cluster(3);
     let mut nodes = start_all(&mut cluster).await;
     all_connected(&nodes).await;
@@ -190,19 +194,19 @@ async fn cluster_status_tells_what_was_reached_and_why_the_rest_was_not() {
 
 /// A stale read needs no leader and no quorum. It also returns the last applied entry, and how long ago the node heard from a leader.
 #[tokio::test(flavor = "multi_thread")]
-async fn a_stale_read_answers_alone_and_says_how_old_it_may_be() {
+async fn stale_read_needs_no_quorum_and_reports_its_age() {
     let mut cluster = new_cluster(3);
     let nodes = start_all(&mut cluster).await;
     for number in 0..3 {
         bounded(nodes[0].propose(format!("{number}"))).await.expect("three nodes are a quorum");
     }
-    let leads = leader(&nodes).await;
-    bounded(nodes[leads].read(|_| ())).await.expect("it has applied all by now");
-    let seen = bounded(nodes[leads].read_stale(|words| words.0.len())).await.expect("the node runs");
+    let leader_index = leader(&nodes).await;
+    bounded(nodes[leader_index].read(|_| ())).await.expect("the read succeeds");
+    let seen = bounded(nodes[leader_index].read_stale(|words| words.0.len())).await.expect("the node runs");
     assert!(seen.value == 3 && seen.applied.index.0 >= 5, "{seen:?}");
     assert!(seen.last_contact.is_some() && seen.timestamp_ms > 0, "{seen:?}");
-    let alone = nodes[(leads + 1) % 3].clone();
-    bounded(alone.read(|words| words.0.len())).await.expect("it has applied all by now");
+    let alone = nodes[(leader_index + 1) % 3].clone();
+    bounded(alone.read(|words| words.0.len())).await.expect("the read succeeds");
     for node in &nodes {
         if node.id() != alone.id() {
             stop(&node).await;

@@ -34,18 +34,18 @@ async fn restored<S: StateMachine>(backup: &Path, machine: S) -> (Node<S>, tempf
     let dir = tempfile::tempdir().expect("a directory");
     let mut options = RestoreOptions::default();
     options.max_feature_level = 2;
-    let new = restore(backup, dir.path().join("new"), &options).expect("the backup is whole");
+    let new = restore(backup, dir.path().join("new"), &options).expect("the backup is intact");
     // A single node has no competitors, so a short election timeout does no harm.
     let mut config = Config::default();
     config.election_timeout = Duration::from_millis(50);
     config.heartbeat = Duration::from_millis(10);
     let builder = Node::builder(&new.directory).id(new.node).cluster_token(new.token).config(config);
-    let node = builder.peers([(new.node, "127.0.0.1:0")]).start(machine).await.expect("it starts");
+    let node = builder.peers([(new.node, "127.0.0.1:0")]).start(machine).await.expect("the node starts");
     (node, dir)
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_backup_from_any_node_holds_what_was_acknowledged_before() {
+async fn backup_from_any_node_includes_all_acknowledged_writes() {
     let mut cluster = new_cluster(3);
     use_small_snapshots(&mut cluster);
     let nodes = start_all(&mut cluster).await;
@@ -55,13 +55,13 @@ async fn a_backup_from_any_node_holds_what_was_acknowledged_before() {
     for node in &nodes {
         propose(&nodes[0], written, 70).await;
         written += 70;
-        let backup = bounded(node.backup()).await.expect("a quorum runs");
+        let backup = bounded(node.backup()).await.expect("a quorum is running");
         assert!(matches!(bounded(node.backup()).await, Err(BackupError::InProgress)));
         // Write enough to make the node take a newer snapshot. The open backup must still be able to read its older snapshot.
         propose(&nodes[0], written, 200).await;
-        save(backup, &path).expect("the snapshot is whole");
+        save(backup, &path).expect("the snapshot is intact");
         let (new, _dir) = restored(&path, Words::default()).await;
-        let words = bounded(new.read(|words: &Words| words.0.clone())).await.expect("it leads");
+        let words = bounded(new.read(|words: &Words| words.0.clone())).await.expect("the node is the leader");
         let held = |number: &usize| words.iter().any(|word| word.starts_with(&format!("word {number} ")));
         assert_eq!((0..written).filter(held).count(), written);
         assert_eq!(bounded(new.propose("after".into())).await, Ok(words.len() as u64 + 1));
@@ -69,7 +69,7 @@ async fn a_backup_from_any_node_holds_what_was_acknowledged_before() {
         written += 200;
     }
     // Without new writes, a second backup uses the same snapshot.
-    let last_entry = async || bounded(nodes[0].backup()).await.expect("a quorum runs").last_entry();
+    let last_entry = async || bounded(nodes[0].backup()).await.expect("a quorum is running").last_entry();
     let (first, second) = (last_entry().await, last_entry().await);
     assert!(second == first || second.term > first.term, "only an election adds entries: {first}, {second}");
     for node in &nodes {
@@ -89,7 +89,7 @@ fn flip_last_byte(directory: &Path) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_damaged_snapshot_makes_no_backup_and_is_replaced() {
+async fn damaged_snapshot_fails_the_backup_and_is_replaced() {
     let mut cluster = new_cluster(1);
     let node = start(&mut cluster, n(1)).await;
     bounded(node.propose("one".into())).await.expect("the node leads");
@@ -151,7 +151,7 @@ impl StateMachine for Alarm {
 
 /// The backup's timestamp is one second after the Unix epoch, and its timer is due an hour later, so the timer is overdue at the restore.
 #[tokio::test(flavor = "multi_thread")]
-async fn a_timer_that_became_due_since_the_backup_fires_at_once() {
+async fn overdue_timer_fires_after_a_restore() {
     const DUE_MS: u64 = 3_600_000;
     let dir = tempfile::tempdir().expect("a directory");
     let machine = Alarm { at_ms: Some(DUE_MS), fired_ms: Vec::new() };
@@ -169,16 +169,17 @@ async fn a_timer_that_became_due_since_the_backup_fires_at_once() {
     disk.create_dir("snapshot").expect("a directory");
     let (cluster, group) = (ClusterId([7; 16]), GroupId::default());
     let options = SnapshotOptions { cluster, group, chunk_bytes: 1000, max_level: Level::FIRST };
-    let mut writer = SnapshotWriter::begin(disk.clone(), options, meta).expect("there is room");
-    write(&mut writer).expect("there is room");
-    writer.finish().expect("there is room");
+    let mut writer = SnapshotWriter::begin(disk.clone(), options, meta).expect("the disk has space");
+    write(&mut writer).expect("the disk has space");
+    writer.finish().expect("the disk has space");
     let name = disk.list("snapshot").expect("a directory").remove(0);
 
     let machine = Alarm { at_ms: None, fired_ms: Vec::new() };
     let (node, _dir) = restored(&dir.path().join("snapshot").join(name), machine).await;
     let fired = bounded(async {
         loop {
-            let fired = node.read(|alarm: &Alarm| alarm.fired_ms.clone()).await.expect("it leads");
+            let fired =
+                node.read(|alarm: &Alarm| alarm.fired_ms.clone()).await.expect("the node is the leader");
             if !fired.is_empty() {
                 return fired;
             }

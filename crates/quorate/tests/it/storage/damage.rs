@@ -1,4 +1,4 @@
-//! Damaged files: a node gets the lost parts of its log or its snapshot from the others over real sockets.
+//! A node fetches the damaged parts of its log or snapshot from its peers.
 
 use std::path::Path;
 
@@ -8,25 +8,25 @@ use crate::support::{
     Words, bounded, n, new_cluster, propose, shutdown, start, start_all, stop, use_small_snapshots, words,
 };
 
-/// Flips a bit in each occurrence of `wanted` in the files of `directory`. Returns the number of occurrences.
-fn damage(directory: &Path, wanted: &[u8]) -> usize {
-    let mut struck = 0;
-    for entry in std::fs::read_dir(directory).expect("the directory is there") {
+/// Flips a bit in each occurrence of `needle` in the files of `directory`. Returns the number of occurrences.
+fn damage(directory: &Path, needle: &[u8]) -> usize {
+    let mut count = 0;
+    for entry in std::fs::read_dir(directory).expect("the directory exists") {
         let path = entry.expect("it can be listed").path();
         let mut bytes = std::fs::read(&path).expect("it is a file");
-        let places: Vec<usize> = bytes
-            .windows(wanted.len())
+        let offsets: Vec<usize> = bytes
+            .windows(needle.len())
             .enumerate()
-            .filter(|(_, here)| *here == wanted)
+            .filter(|(_, here)| *here == needle)
             .map(|(at, _)| at)
             .collect();
-        for at in &places {
+        for at in &offsets {
             bytes[*at] ^= 1;
         }
-        struck += places.len();
+        count += offsets.len();
         std::fs::write(&path, bytes).expect("it can be written");
     }
-    struck
+    count
 }
 
 /// Flips a bit in the last chunk of each snapshot in a data directory.
@@ -34,7 +34,7 @@ fn damage(directory: &Path, wanted: &[u8]) -> usize {
 /// Searching the file for a command would not work: a chunk header can split the command, and whether it does depends on the order in which
 /// concurrent proposals were applied.
 fn damage_snapshots(data_dir: &Path) {
-    let files = std::fs::read_dir(data_dir.join("snapshot")).expect("the directory is there");
+    let files = std::fs::read_dir(data_dir.join("snapshot")).expect("the directory exists");
     let snapshots: Vec<_> = files
         .map(|entry| entry.expect("it can be listed").path())
         .filter(|path| path.extension().is_some_and(|kind| kind == "taken" || kind == "received"))
@@ -55,13 +55,13 @@ async fn repaired(node: &Node<Words>) {
 
 /// Each node lost a different entry while all were stopped. They repair each other without a leader, and then elect one.
 #[tokio::test(flavor = "multi_thread")]
-async fn entries_that_each_disk_has_lost_come_back_from_the_others() {
+async fn damaged_entries_are_repaired_from_peers() {
     let mut cluster = new_cluster(3);
     let nodes = start_all(&mut cluster).await;
     propose(&nodes[0], 0, 30).await;
-    let told = words(&nodes[0]).await;
+    let expected = words(&nodes[0]).await;
     for node in &nodes {
-        assert_eq!(words(node).await, told);
+        assert_eq!(words(node).await, expected);
     }
     for node in nodes {
         stop(&node).await;
@@ -75,7 +75,7 @@ async fn entries_that_each_disk_has_lost_come_back_from_the_others() {
     propose(&nodes[0], 30, 1).await;
     for node in &nodes {
         let after = words(node).await;
-        assert_eq!(after[..30], told);
+        assert_eq!(after[..30], expected);
         repaired(node).await;
     }
     for node in nodes {
@@ -85,7 +85,7 @@ async fn entries_that_each_disk_has_lost_come_back_from_the_others() {
 
 /// A node whose only snapshot is damaged starts without a state and gets a snapshot from the others.
 #[tokio::test(flavor = "multi_thread")]
-async fn a_snapshot_that_a_disk_has_lost_comes_back_from_the_others() {
+async fn damaged_snapshot_is_fetched_from_peers() {
     let mut cluster = new_cluster(3);
     use_small_snapshots(&mut cluster);
     let mut nodes = start_all(&mut cluster).await;
@@ -100,14 +100,14 @@ async fn a_snapshot_that_a_disk_has_lost_comes_back_from_the_others() {
     }
     damage_snapshots(&cluster.data_dir(n(3)));
     // The node starts first, so that no peer can repair it before the test has seen the damage.
-    let mended = start(&mut cluster, n(3)).await;
-    bounded(mended.wait(|status| status.snapshot_lost)).await.expect("the node runs");
+    let damaged = start(&mut cluster, n(3)).await;
+    bounded(damaged.wait(|status| status.snapshot_lost)).await.expect("the node runs");
     nodes.extend([start(&mut cluster, n(1)).await, start(&mut cluster, n(2)).await]);
     propose(&nodes[0], proposed, 10).await;
-    bounded(mended.ready()).await.expect("the node runs");
-    assert_eq!(words(&mended).await, words(&nodes[0]).await);
-    repaired(&mended).await;
-    for node in nodes.into_iter().chain([mended]) {
+    bounded(damaged.ready()).await.expect("the node runs");
+    assert_eq!(words(&damaged).await, words(&nodes[0]).await);
+    repaired(&damaged).await;
+    for node in nodes.into_iter().chain([damaged]) {
         stop(&node).await;
     }
 }

@@ -3,5 +3,5 @@
 mod backups;
 mod damage;
 mod recovery;
-mod restored;
+mod rollback;
 mod snapshots;

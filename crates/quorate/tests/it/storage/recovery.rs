@@ -33,7 +33,7 @@ async fn survivors(dir: &Path) -> (Vec<PathBuf>, Config) {
     let mut cluster = new_cluster(4);
     let nodes = start_all(&mut cluster).await;
     for number in 0..10 {
-        bounded(nodes[0].propose(format!("word {number}"))).await.expect("a quorum runs");
+        bounded(nodes[0].propose(format!("word {number}"))).await.expect("a quorum is running");
     }
     let all = nodes[0].status().last_index;
     for node in &nodes {
@@ -67,24 +67,24 @@ fn contents(dir: &Path, found: &mut BTreeMap<PathBuf, Vec<u8>>) {
     for path in fs::read_dir(dir).expect("a directory").map(|entry| entry.expect("an entry").path()) {
         if path.is_dir() {
             contents(&path, found);
-        } else if !path.ends_with(MARK) {
+        } else if !path.ends_with(TOMBSTONE) {
             found.insert(path.clone(), fs::read(&path).expect("a file"));
         }
     }
 }
 
 /// Undoes the last steps of a complete recovery, as if it had been interrupted after step `to`.
-fn take_back(to: Step, old: &[PathBuf], into: &Path, beside: &Path) {
+fn undo_until(to: Step, old: &[PathBuf], into: &Path, staging: &Path) {
     if to < Step::Named {
-        fs::rename(into, beside).expect("it has its name");
+        fs::rename(into, staging).expect("it has its name");
     }
     for (directory, marked) in old.iter().zip([Step::MarkedOne, Step::MarkedAll]) {
         if to < marked {
-            fs::remove_file(directory.join(MARK)).expect("it is marked");
+            fs::remove_file(directory.join(TOMBSTONE)).expect("it is marked");
         }
     }
     if to < Step::Written {
-        fs::rename(beside.join("NODE"), beside.join("NODE.tmp")).expect("it has an owner");
+        fs::rename(staging.join("NODE"), staging.join("NODE.tmp")).expect("it has an owner");
     }
 }
 
@@ -97,15 +97,15 @@ async fn serves(recovered: &Recovered, config: Config) {
     let builder =
         Node::builder(&recovered.directory).id(recovered.node).cluster_token(recovered.token.clone());
     let node = builder.config(config).peers([(recovered.node, "127.0.0.1:0")]).start(Words::default()).await;
-    let node = node.expect("it starts");
+    let node = node.expect("the node starts");
     assert_eq!(bounded(node.propose("after".into())).await, Ok(11));
-    let words = bounded(node.read(|words: &Words| words.0.clone())).await.expect("it leads");
+    let words = bounded(node.read(|words: &Words| words.0.clone())).await.expect("the node is the leader");
     assert_eq!(words[..2], ["word 0", "word 1"]);
     shutdown(&node).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_recovery_that_is_interrupted_is_finished_by_the_same_call() {
+async fn interrupted_recovery_completes_when_repeated() {
     let origin = tempfile::tempdir().expect("a directory");
     let (directories, config) = survivors(origin.path()).await;
     for step in [Step::HalfWritten, Step::Written, Step::MarkedOne, Step::MarkedAll, Step::Named] {
@@ -114,12 +114,12 @@ async fn a_recovery_that_is_interrupted_is_finished_by_the_same_call() {
         for (from, to) in directories.iter().zip(&old) {
             copy(from, to);
         }
-        let (into, beside) = (dir.path().join("new"), dir.path().join("new.unfinished"));
+        let (into, staging) = (dir.path().join("new"), dir.path().join("new.unfinished"));
         let mut before = BTreeMap::new();
         old.iter().for_each(|directory| contents(directory, &mut before));
-        let give_up = Survey::open(&old, 2).best().expect("both are whole").cluster;
+        let give_up = Survey::open(&old, 2).best().expect("both are intact").cluster;
         let first = recover(&old, &into, give_up).expect("no quorum is left");
-        take_back(step, &old, &into, &beside);
+        undo_until(step, &old, &into, &staging);
 
         // A recovery creates a new cluster, and marks the old data directories as given up. Once a directory is marked, a node refuses to start on it. A
         // second recovery into another destination is refused too.
@@ -140,7 +140,7 @@ async fn a_recovery_that_is_interrupted_is_finished_by_the_same_call() {
         let again = recover(&old, &into, give_up).unwrap_or_else(|error| panic!("{step:?}: {error}"));
         assert_eq!(again.cluster == first.cluster, is_decided, "{step:?}");
         assert_eq!(again.token == first.token, is_decided, "{step:?}");
-        assert!(into.is_dir() && !beside.exists(), "{step:?}: the new directory has its name");
+        assert!(into.is_dir() && !staging.exists(), "{step:?}: the new directory has its name");
         for (directory, survivor) in old.iter().zip(Survey::open(&old, 2).survivors()) {
             let found = survivor.data.as_ref().expect("it can be read");
             let mark = found.tombstone.as_ref().map(|mark| mark.cluster);
@@ -155,44 +155,43 @@ async fn a_recovery_that_is_interrupted_is_finished_by_the_same_call() {
     }
 }
 
-/// A recovery from a lost quorum crashes before it has marked any data directory of the old cluster as replaced. The nodes of the old cluster can then
-/// still start.
+/// If a recovery crashes before it has written a tombstone, the nodes of the old cluster can still start.
 #[tokio::test(flavor = "multi_thread")]
-async fn a_recovery_that_has_marked_nobody_can_still_be_left() {
+async fn recovery_can_be_abandoned_before_the_first_tombstone() {
     let origin = tempfile::tempdir().expect("a directory");
     let (old, _) = survivors(origin.path()).await;
-    let (into, beside) = (origin.path().join("new"), origin.path().join("new.unfinished"));
-    let give_up = Survey::open(&old, 2).best().expect("both are whole").cluster;
+    let (into, staging) = (origin.path().join("new"), origin.path().join("new.unfinished"));
+    let give_up = Survey::open(&old, 2).best().expect("both are intact").cluster;
     recover(&old, &into, give_up).expect("no quorum is left");
-    take_back(Step::Written, &old, &into, &beside);
+    undo_until(Step::Written, &old, &into, &staging);
     let node = Node::builder(&old[0]).peers((1..=4).map(|id| (n(id), "127.0.0.1:0")));
     let node = node.start(Words::default()).await.expect("it is a node of the old cluster still");
     shutdown(&node).await;
     // A recovery does not remove its temporary directory if the directory holds unknown files.
-    fs::write(beside.join("notes"), "mine").expect("a file");
+    fs::write(staging.join("notes"), "mine").expect("a file");
     let refused = recover(&old, &into, give_up).map(drop);
     assert!(matches!(refused, Err(RecoveryError::InvalidDestination { .. })), "{refused:?}");
-    assert!(beside.join("NODE").exists() && beside.join("notes").exists(), "nothing was removed");
+    assert!(staging.join("NODE").exists() && staging.join("notes").exists(), "nothing was removed");
 }
 
 /// Regression test: a hostile member had raised the term to the limit of 2^62. The recovered cluster began one term later, so its log could not be
 /// read (Q07).
 #[tokio::test(flavor = "multi_thread")]
-async fn the_term_of_a_new_cluster_follows_its_last_entry() {
+async fn recovered_term_follows_the_last_entry() {
     let origin = tempfile::tempdir().expect("a directory");
     let (old, config) = survivors(origin.path()).await;
-    let give_up = Survey::open(&old, 2).best().expect("both are whole").cluster;
-    let last = Survey::open(&old, 2).best().expect("both are whole").last();
+    let give_up = Survey::open(&old, 2).best().expect("both are intact").cluster;
+    let last = Survey::open(&old, 2).best().expect("both are intact").last();
     for directory in &old {
-        let dir =
-            DataDir::open(RealDisk::open(directory).expect("it is there")).expect("the node is stopped");
+        let dir = DataDir::open(RealDisk::open(directory).expect("the directory exists"))
+            .expect("the node is stopped");
         let (mut log, _) =
             Log::open(dir, LogOptions::new(give_up, None)).expect("the node was stopped in order");
         let hard_state = Some(HardState { term: Term(1 << 62), vote: None, rolled_back: false });
         let content =
             WriteRequest { number: WriteNumber(1), hard_state, install: None, repaired: &[], entries: &[] };
-        log.write(&[content]).expect("there is room");
-        log.sync().expect("there is room");
+        log.write(&[content]).expect("the disk has space");
+        log.sync().expect("the disk has space");
     }
     let recovered = recover(&old, &origin.path().join("new"), give_up).expect("no quorum is left");
     assert_eq!(recovered.last.unwrap().term, last.term.next());
@@ -200,4 +199,4 @@ async fn the_term_of_a_new_cluster_follows_its_last_entry() {
 }
 
 /// The file that a recovery writes into each surviving data directory of the old cluster. A node refuses to start on a directory with this file.
-const MARK: &str = "TOMBSTONE";
+const TOMBSTONE: &str = "TOMBSTONE";

@@ -6,12 +6,12 @@ use std::path::Path;
 use crate::support::{bounded, leader, n, new_cluster, propose, start, start_all, stop, use_small_snapshots};
 
 fn files(directory: &Path) -> Vec<String> {
-    let names = std::fs::read_dir(directory).expect("the directory is there");
+    let names = std::fs::read_dir(directory).expect("the directory exists");
     names.map(|entry| entry.expect("it can be listed").file_name().to_string_lossy().into_owned()).collect()
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn the_log_stays_bounded_and_a_restart_begins_with_the_newest_snapshot() {
+async fn log_stays_bounded_and_restart_uses_the_latest_snapshot() {
     let mut cluster = new_cluster(1);
     use_small_snapshots(&mut cluster);
     let node = start(&mut cluster, n(1)).await;
@@ -21,8 +21,8 @@ async fn the_log_stays_bounded_and_a_restart_begins_with_the_newest_snapshot() {
         propose(&node, round * 150, 150).await;
         max_segments = max_segments.max(files(&cluster.data_dir(n(1)).join("wal")).len());
     }
-    let told: Vec<String> = bounded(node.read(|words| words.0.clone())).await.expect("the node runs");
-    assert!(told.len() == 3000 && max_segments < 40, "{} words, {max_segments} segments", told.len());
+    let expected: Vec<String> = bounded(node.read(|words| words.0.clone())).await.expect("the node runs");
+    assert!(expected.len() == 3000 && max_segments < 40, "{} words, {max_segments} segments", expected.len());
     // Snapshots are written and the log is compacted in the background.
     bounded(node.wait(|status| status.base_index > 0)).await.expect("the node runs");
     stop(&node).await;
@@ -31,25 +31,25 @@ async fn the_log_stays_bounded_and_a_restart_begins_with_the_newest_snapshot() {
     assert!((1..=2).contains(&snapshots.len()), "{snapshots:?}");
     assert!(
         !cluster.data_dir(n(1)).join("wal/0000000000000001.seg").exists(),
-        "the front of the log is gone"
+        "the first segment was deleted"
     );
     let node = start(&mut cluster, n(1)).await;
     let status = node.status();
     assert!(status.base_index > 0 && status.snapshot_index >= status.base_index, "{status:?}");
     bounded(node.ready()).await.expect("the node runs");
-    assert_eq!(bounded(node.read(|words| words.0.clone())).await, Ok(told));
+    assert_eq!(bounded(node.read(|words| words.0.clone())).await, Ok(expected));
     propose(&node, 3000, 10).await;
     stop(&node).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_node_that_lacks_what_is_compacted_gets_the_snapshot_and_then_the_rest() {
+async fn lagging_node_catches_up_from_a_snapshot() {
     let mut cluster = new_cluster(3);
     use_small_snapshots(&mut cluster);
     let mut nodes = start_all(&mut cluster).await;
     propose(&nodes[0], 0, 10).await;
-    let leads = leader(&nodes).await;
-    let behind = (leads + 1) % 3;
+    let leader_index = leader(&nodes).await;
+    let behind = (leader_index + 1) % 3;
     let id = nodes[behind].id();
     stop(&nodes.remove(behind)).await;
     let mut proposed = 10;
@@ -62,11 +62,11 @@ async fn a_node_that_lacks_what_is_compacted_gets_the_snapshot_and_then_the_rest
     propose(&nodes[0], proposed, 100).await;
     proposed += 100;
     bounded(late.ready()).await.expect("the node runs");
-    let own = bounded(late.read(|words| words.0.clone())).await.expect("a quorum runs");
-    let others = bounded(nodes[0].read(|words| words.0.clone())).await.expect("a quorum runs");
+    let own = bounded(late.read(|words| words.0.clone())).await.expect("a quorum is running");
+    let others = bounded(nodes[0].read(|words| words.0.clone())).await.expect("a quorum is running");
     assert!(own == others && own.len() == proposed, "{} of {proposed}", own.len());
     let status = late.status();
-    assert!(status.base_index >= 200, "the log begins behind the snapshot: {status:?}");
+    assert!(status.base_index >= 200, "the log starts after the snapshot: {status:?}");
     propose(&late, proposed, 10).await;
     for node in nodes.into_iter().chain([late]) {
         stop(&node).await;

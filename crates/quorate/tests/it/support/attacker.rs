@@ -25,25 +25,27 @@ use quorate_replica::wire;
 use quorate_replica::wire::{ForwardResponse, PeerMessage};
 use quorate_transport::{Endpoint, Frame, Lane, Link, SendError, SharedBootstrap, TransportConfig};
 use quorate_wal::{DataDir, Identity, Owner, RealDisk};
+use rand::{RngExt, SeedableRng};
+use rand_xoshiro::Xoshiro256PlusPlus;
 use sha2::{Digest, Sha256};
 use tokio::sync::mpsc;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 
-/// Random numbers from a seed (SplitMix64).
-pub(crate) struct Chance(pub(crate) u64);
+/// A seeded source of field values.
+pub(crate) struct Entropy(Xoshiro256PlusPlus);
 
-impl Chance {
+impl Entropy {
+    pub(crate) fn new(seed: u64) -> Entropy {
+        Entropy(Xoshiro256PlusPlus::seed_from_u64(seed))
+    }
+
     fn next(&mut self) -> u64 {
-        self.0 = self.0.wrapping_add(0x9e37_79b9_7f4a_7c15);
-        let mut word = self.0;
-        word = (word ^ (word >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
-        word = (word ^ (word >> 27)).wrapping_mul(0x94d0_49bb_1331_11eb);
-        word ^ (word >> 31)
+        self.0.random()
     }
 
     fn below(&mut self, bound: u64) -> u64 {
-        self.next() % bound
+        self.0.random_range(0..bound)
     }
 
     /// A random boundary value, or a number close to `near`.
@@ -58,7 +60,7 @@ impl Chance {
 
 /// The attacker's knowledge of a node.
 #[derive(Copy, Clone)]
-pub(crate) struct Known {
+pub(crate) struct Target {
     /// The id of the attacked node.
     pub(crate) to: NodeId,
     /// The current term of the attacked node.
@@ -67,17 +69,17 @@ pub(crate) struct Known {
     pub(crate) last: u64,
 }
 
-fn message(chance: &mut Chance, known: Known) -> PeerMessage {
-    if chance.below(2) == 0 {
-        let term = Term(chance.number(known.term));
-        let message = raft_message(chance, known);
-        return PeerMessage::Raft(Envelope { from: NodeId::new(3), to: known.to, term, message });
+fn message(entropy: &mut Entropy, target: Target) -> PeerMessage {
+    if entropy.below(2) == 0 {
+        let term = Term(entropy.number(target.term));
+        let message = raft_message(entropy, target);
+        return PeerMessage::Raft(Envelope { from: NodeId::new(3), to: target.to, term, message });
     }
-    let near = known.last;
-    let last = EntryId::new(chance.number(known.term), chance.number(near));
-    let (number, ticket, yes) = (chance.number(near), Ticket(chance.next()), chance.below(2) == 0);
-    match chance.below(13) {
-        0 | 1 => PeerMessage::Forward { proposals: vec![(ticket, command(chance, number), yes)] },
+    let near = target.last;
+    let last = EntryId::new(entropy.number(target.term), entropy.number(near));
+    let (number, ticket, yes) = (entropy.number(near), Ticket(entropy.next()), entropy.below(2) == 0);
+    match entropy.below(13) {
+        0 | 1 => PeerMessage::Forward { proposals: vec![(ticket, command(entropy, number), yes)] },
         2 => {
             let answered = ProposalResponse { outcome: Ok(Bytes::from_static(b"made up")), trace: None };
             PeerMessage::ForwardResponses { responses: vec![(ticket, ForwardResponse::Proposal(answered))] }
@@ -96,23 +98,27 @@ fn message(chance: &mut Chance, known: Known) -> PeerMessage {
         6 => PeerMessage::SnapshotChunkRequest { last, chunk: number },
         7 => {
             let name = SnapshotId { last, bytes: number, checksum: 0 };
-            PeerMessage::SnapshotChunk { name, chunk: chance.number(1), bytes: Bytes::from(vec![7; 300_000]) }
+            PeerMessage::SnapshotChunk {
+                name,
+                chunk: entropy.number(1),
+                bytes: Bytes::from(vec![7; 300_000]),
+            }
         }
         8 if yes => PeerMessage::SnapshotGone { last },
         8 => PeerMessage::SnapshotFetching { last },
         9 => {
             let mark =
-                |place: u64| StateChecksum { index: Index((near / 64 + place) * 64), hash: chance.next() };
+                |place: u64| StateChecksum { index: Index((near / 64 + place) * 64), hash: entropy.next() };
             PeerMessage::StateChecksums { checksums: (0..3).map(mark).collect() }
         }
         10 => {
             let address = "127.0.0.1:1".to_owned();
-            let members =
-                (0..chance.below(100)).map(|_| (NodeId::new(1 + chance.below(MAX_NODE_ID)), address.clone()));
+            let members = (0..entropy.below(100))
+                .map(|_| (NodeId::new(1 + entropy.below(MAX_NODE_ID)), address.clone()));
             PeerMessage::MemberAddresses { members: members.collect() }
         }
         11 => {
-            let node = NodeId::new(1 + chance.below(MAX_NODE_ID));
+            let node = NodeId::new(1 + entropy.below(MAX_NODE_ID));
             PeerMessage::AdminRequest { ticket, request: AdminRequest::Change(Change::Remove { node }) }
         }
         _ => {
@@ -123,29 +129,29 @@ fn message(chance: &mut Chance, known: Known) -> PeerMessage {
 }
 
 /// A command of any kind, with or without a request id.
-fn command(chance: &mut Chance, number: u64) -> Bytes {
+fn command(entropy: &mut Entropy, number: u64) -> Bytes {
     let kinds = [CommandKind::User, CommandKind::OpenSession, CommandKind::RaiseLevel];
-    let kind = kinds[usize::try_from(chance.below(3)).expect("it is small")];
-    let key = RequestId::Key(Bytes::copy_from_slice(&chance.next().to_le_bytes()));
-    let len = usize::try_from(chance.below(9)).expect("it is small");
+    let kind = kinds[usize::try_from(entropy.below(3)).expect("it is small")];
+    let key = RequestId::Key(Bytes::copy_from_slice(&entropy.next().to_le_bytes()));
+    let len = usize::try_from(entropy.below(9)).expect("it is small");
     let body = Bytes::copy_from_slice(&number.to_le_bytes()[..len]);
-    let request_id = (chance.below(2) == 0).then_some(key);
+    let request_id = (entropy.below(2) == 0).then_some(key);
     CommandEnvelope { kind, body, request_id, ..CommandEnvelope::default() }
         .encode()
         .expect("its fields are short")
 }
 
 /// A random Raft message.
-fn raft_message(chance: &mut Chance, known: Known) -> Message {
-    let near = known.last;
-    let mut id = || EntryId::new(chance.number(known.term), chance.number(near));
+fn raft_message(entropy: &mut Entropy, target: Target) -> Message {
+    let near = target.last;
+    let mut id = || EntryId::new(entropy.number(target.term), entropy.number(near));
     let (last, other) = (id(), id());
-    let (number, round, yes) = (chance.number(near), chance.number(9), chance.below(2) == 0);
+    let (number, round, yes) = (entropy.number(near), entropy.number(9), entropy.below(2) == 0);
     let payload = Payload::Command(Bytes::from_static(b"made up"));
     let entry = Entry { id: other, timestamp_ms: number, uptime_ms: number, payload };
     let entries = if yes { vec![entry.clone(), entry] } else { Vec::new() };
     let index = Index(number);
-    match chance.below(14) {
+    match entropy.below(14) {
         0 => Message::PreVoteRequest { last, two_voters: false },
         1 => Message::PreVoteResponse { granted: yes },
         2 => {
@@ -154,7 +160,7 @@ fn raft_message(chance: &mut Chance, known: Known) -> Message {
                 CampaignReason::Operator,
                 CampaignReason::Transfer { round: number >> 2 },
             ];
-            let ground = grounds[usize::try_from(chance.below(3)).expect("it is small")];
+            let ground = grounds[usize::try_from(entropy.below(3)).expect("it is small")];
             Message::VoteRequest { last, reason: ground, two_voters: false }
         }
         3 => Message::VoteResponse { granted: yes, wall_ms: number },
@@ -184,7 +190,7 @@ fn raft_message(chance: &mut Chance, known: Known) -> Message {
             }
         }
         11 => {
-            let wanted = (0..chance.below(600)).map(|_| last).collect();
+            let wanted = (0..entropy.below(600)).map(|_| last).collect();
             Message::RepairRequest { wanted, lost_snapshot: yes.then_some(other) }
         }
         12 => Message::RepairResponse { entries, snapshot: last },
@@ -193,7 +199,7 @@ fn raft_message(chance: &mut Chance, known: Known) -> Message {
 }
 
 /// Whether `message` is a forgery that Raft cannot detect. The attacker does not send such messages.
-fn is_believed(message: &PeerMessage) -> bool {
+fn is_undetectable(message: &PeerMessage) -> bool {
     let PeerMessage::Raft(envelope) = message else {
         return matches!(message, PeerMessage::AdminRequest { request: AdminRequest::Change(change), .. }
             if !matches!(change, Change::Remove { node } if node.get() > 1 << 50));
@@ -216,23 +222,23 @@ fn is_believed(message: &PeerMessage) -> bool {
 }
 
 /// An encoded message, unchanged or with some changed bytes, or random bytes.
-fn frame(chance: &mut Chance, known: Known) -> Frame {
+fn frame(entropy: &mut Entropy, target: Target) -> Frame {
     loop {
-        if chance.below(200) == 0 {
-            let len = usize::try_from(chance.below(4 << 20)).expect("it fits the memory");
-            let byte = chance.next().to_le_bytes()[0];
+        if entropy.below(200) == 0 {
+            let len = usize::try_from(entropy.below(4 << 20)).expect("it fits the memory");
+            let byte = entropy.next().to_le_bytes()[0];
             return Frame { kind: byte % 20, body: Bytes::from(vec![byte; len]) };
         }
-        let (kind, body) = wire::encode(&message(chance, known));
+        let (kind, body) = wire::encode(&message(entropy, target));
         let mut body = BytesMut::from(&body[..]);
-        if chance.below(3) == 0 && body.len() > 8 {
-            let at = usize::try_from(chance.below(body.len() as u64 - 8)).expect("it fits the memory");
-            let word = chance.number(known.last).to_le_bytes();
-            let len = if chance.below(2) == 0 { 1 } else { 8 };
+        if entropy.below(3) == 0 && body.len() > 8 {
+            let at = usize::try_from(entropy.below(body.len() as u64 - 8)).expect("it fits the memory");
+            let word = entropy.number(target.last).to_le_bytes();
+            let len = if entropy.below(2) == 0 { 1 } else { 8 };
             body[at..at + len].copy_from_slice(&word[..len]);
         }
         let body = body.freeze();
-        if wire::decode(kind, body.clone()).is_ok_and(|message| is_believed(&message)) {
+        if wire::decode(kind, body.clone()).is_ok_and(|message| is_undetectable(&message)) {
             continue;
         }
         return Frame { kind, body };
@@ -240,7 +246,7 @@ fn frame(chance: &mut Chance, known: Known) -> Frame {
 }
 
 /// The attacker's links to the other nodes.
-pub(crate) struct Hostile {
+pub(crate) struct Attacker {
     #[allow(dead_code)] // Only the tests of this crate need it.
     pub(crate) endpoint: Arc<Endpoint>,
     pub(crate) links: Vec<(NodeId, [Link; 2])>,
@@ -250,7 +256,7 @@ pub(crate) struct Hostile {
 }
 
 /// The identity of a stopped node with this data directory.
-pub(crate) fn stolen(directory: &Path) -> quorate_transport::Identity {
+pub(crate) fn steal_identity(directory: &Path) -> quorate_transport::Identity {
     let disk = RealDisk::open(directory).expect("it is there");
     let owner = quorate_wal::owner_of(&disk).expect("it can be read").expect("the node has been there");
     let dir = DataDir::open(disk).expect("the node is stopped");
@@ -264,18 +270,20 @@ pub(crate) fn stolen(directory: &Path) -> quorate_transport::Identity {
     }
 }
 
-impl Hostile {
+impl Attacker {
     /// Connects to all other members with this identity.
-    pub(crate) fn new(members: &[(u64, String)], identity: quorate_transport::Identity) -> Hostile {
-        Hostile::showing(members, identity, move |peer| shown_to(identity.incarnation, peer))
+    pub(crate) fn new(members: &[(u64, String)], identity: quorate_transport::Identity) -> Attacker {
+        Attacker::with_incarnations(members, identity, move |peer| {
+            incarnation_for(identity.incarnation, peer)
+        })
     }
 
     /// Connects to all other members with `identity`, and presents to each peer the incarnation that `shown` returns for it.
-    pub(crate) fn showing(
+    pub(crate) fn with_incarnations(
         members: &[(u64, String)],
         identity: quorate_transport::Identity,
         shown: impl Fn(NodeId) -> u128 + Send + Sync + 'static,
-    ) -> Hostile {
+    ) -> Attacker {
         let config =
             TransportConfig { initial_backoff_ms: 1, max_backoff_ms: 1, ..TransportConfig::default() };
         let endpoint = Arc::new(Endpoint {
@@ -304,7 +312,7 @@ impl Hostile {
                 (peer, [Lane::Messages, Lane::Bulk].map(|lane| link(peer, lane, address)))
             })
             .collect();
-        Hostile { endpoint, links, inbox, stop, tasks }
+        Attacker { endpoint, links, inbox, stop, tasks }
     }
 
     /// Closes all connections.
@@ -316,10 +324,10 @@ impl Hostile {
 
     /// Sends random messages to all other nodes until the deadline `end`, and returns the number sent. The callback `look` returns a node's term and
     /// last log index, which are used to make the messages plausible.
-    pub(crate) async fn speak(
+    pub(crate) async fn send_until(
         &mut self,
         look: impl Fn(NodeId) -> (u64, u64),
-        chance: &mut Chance,
+        entropy: &mut Entropy,
         end: Instant,
     ) -> u64 {
         let mut sent = 0;
@@ -327,10 +335,10 @@ impl Hostile {
             while self.inbox.try_recv().is_ok() {}
             for (to, links) in &self.links {
                 let (term, last) = look(*to);
-                let known = Known { to: *to, term, last };
+                let target = Target { to: *to, term, last };
                 for _ in 0..20 {
-                    let lane = usize::from(chance.below(10) == 0);
-                    match links[lane].try_send(frame(chance, known)) {
+                    let lane = usize::from(entropy.below(10) == 0);
+                    match links[lane].try_send(frame(entropy, target)) {
                         Ok(()) => sent += 1,
                         Err(SendError::Down | SendError::Full | SendError::TooLarge) => break,
                     }
@@ -343,7 +351,7 @@ impl Hostile {
 }
 
 /// The incarnation that a node presents to `peer`: a hash of the data directory's incarnation and the peer's id.
-pub(crate) fn shown_to(incarnation: u128, peer: NodeId) -> u128 {
+pub(crate) fn incarnation_for(incarnation: u128, peer: NodeId) -> u128 {
     let bytes = [&incarnation.to_le_bytes()[..], &peer.get().to_le_bytes()].concat();
     let hash = Sha256::digest(bytes);
     u128::from_le_bytes(hash[..16].try_into().expect("a hash has 32 bytes"))
@@ -351,7 +359,7 @@ pub(crate) fn shown_to(incarnation: u128, peer: NodeId) -> u128 {
 
 /// Returns the CPU time that the thread named `thread` has used, in hundredths of a second. `process` is a process id or `"self"`.
 #[cfg(target_os = "linux")]
-pub(crate) fn processor_ticks(process: &str, thread: &str) -> u64 {
+pub(crate) fn cpu_ticks(process: &str, thread: &str) -> u64 {
     let tasks = std::fs::read_dir(format!("/proc/{process}/task")).expect("this is Linux").flatten();
     let used = tasks.filter_map(|task| {
         let stat = std::fs::read_to_string(task.path().join("stat")).ok()?;
@@ -364,6 +372,6 @@ pub(crate) fn processor_ticks(process: &str, thread: &str) -> u64 {
 }
 
 /// Reads a number from the environment variable `name`. Returns `default` if the variable is missing or invalid.
-pub(crate) fn setting(name: &str, default: u64) -> u64 {
+pub(crate) fn env_number(name: &str, default: u64) -> u64 {
     std::env::var(name).ok().and_then(|value| value.parse().ok()).unwrap_or(default)
 }

@@ -11,7 +11,7 @@ use crate::support::{
 
 fn copy(from: &Path, to: &Path) {
     std::fs::create_dir_all(to).expect("a directory");
-    for entry in std::fs::read_dir(from).expect("the directory is there") {
+    for entry in std::fs::read_dir(from).expect("the directory exists") {
         let entry = entry.expect("it can be read");
         let target = to.join(entry.file_name());
         if entry.path().is_dir() {
@@ -29,7 +29,7 @@ fn copy(from: &Path, to: &Path) {
 async fn restored(running: bool) -> (Cluster, Node<Words>, [NodeId; 3]) {
     let mut cluster = new_cluster(3);
     let mut nodes = start_all(&mut cluster).await;
-    bounded(nodes[0].propose("before".into())).await.expect("a quorum is there");
+    bounded(nodes[0].propose("before".into())).await.expect("a quorum is running");
     all_connected(&nodes).await;
     let first = nodes.remove(leader(&nodes).await);
     let [second, third] = [nodes.remove(0), nodes.remove(0)];
@@ -50,7 +50,7 @@ async fn restored(running: bool) -> (Cluster, Node<Words>, [NodeId; 3]) {
         bounded(first.propose(format!("{number}"))).await.expect("two of three nodes are a quorum");
     }
     stop(&second).await;
-    std::fs::remove_dir_all(cluster.data_dir(two)).expect("the directory is free");
+    std::fs::remove_dir_all(cluster.data_dir(two)).expect("the directory is unlocked");
     std::fs::rename(image, cluster.data_dir(two)).expect("the image takes its place");
     (cluster, first, [one, two, three])
 }
@@ -74,26 +74,26 @@ async fn catches_up(running: bool) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_node_with_a_copy_from_an_earlier_start_catches_up_and_nothing_is_lost() {
+async fn node_rolled_back_to_an_earlier_start_catches_up() {
     catches_up(false).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_node_with_a_copy_that_was_taken_while_it_ran_catches_up_and_nothing_is_lost() {
+async fn node_rolled_back_to_a_live_copy_catches_up() {
     catches_up(true).await;
 }
 
 /// The leader stops before a node that was restored from an old copy can catch up. The restored node learns from the third
 /// node that its data is outdated. Both lack acknowledged writes, so they must elect no leader until the old leader returns.
 #[tokio::test(flavor = "multi_thread")]
-async fn without_the_only_node_that_has_the_writes_nobody_leads() {
+async fn no_leader_is_elected_without_the_only_up_to_date_node() {
     let (mut cluster, first, [one, two, three]) = restored(false).await;
     stop(&first).await;
     let (second, third) = (start(&mut cluster, two).await, start(&mut cluster, three).await);
     bounded(second.wait(|status| status.catching_up)).await.expect("the node runs");
-    let leads =
+    let elected =
         tokio::time::timeout(Duration::from_secs(4), third.wait(|status| status.leader.is_some())).await;
-    assert!(leads.is_err(), "the two lack 20 writes that were acknowledged");
+    assert!(elected.is_err(), "the two lack 20 writes that were acknowledged");
     let first = start(&mut cluster, one).await;
     for node in [&first, &second, &third] {
         check_all(node).await;
@@ -103,7 +103,7 @@ async fn without_the_only_node_that_has_the_writes_nobody_leads() {
 
 /// Two nodes run on copies of one data directory. The node that started later continues, and the other stops with `Superseded`.
 #[tokio::test(flavor = "multi_thread")]
-async fn the_older_of_two_processes_on_copies_stops() {
+async fn older_of_two_duplicate_processes_stops() {
     let mut cluster = new_cluster(3);
     let nodes = start_all(&mut cluster).await;
     all_connected(&nodes).await;

@@ -55,7 +55,7 @@ pub enum Command {
     Signed(SignedProposal),
     /// Proposes an event to the oldest instance in a state.
     Take(TakeCommand),
-    /// Applies several creations and proposals atomically: at most [`MAX_TRANSACTION_STEPS`](crate::MAX_TRANSACTION_STEPS) steps and 1 MiB.
+    /// Applies several creations and proposals atomically: at most [`MAX_TRANSACTION_STEPS`] steps and 1 MiB.
     Transact(Vec<Command>),
     /// Deletes an instance with its history.
     Delete {

@@ -76,7 +76,7 @@ fn invalid_values_are_usage_errors() {
         ),
         (&["propose", "a/b", "start", "--key", ""], "'--key <KEY>': must have 1 to 64 bytes"),
         (&["propose", "a/b", "start", "--key", "größe"], "'größe' for '--key <KEY>': may contain only ASCII"),
-        (&["get", "über/b"], "only ASCII letters"),
+        (&["get", "über/b"], "use ASCII letters"),
         (&["server", "--set", "listen.apo=127.0.0.1:0"], "listen.api"),
         (&["config", "dump", "--config", "/does/not/exist.toml"], "/does/not/exist.toml"),
     ];

@@ -32,7 +32,10 @@ fn a_survivor_becomes_a_new_cluster_that_refuses_old_nodes() {
     quorate(&["recover", &n1, &n2]).check(1, &["err:start these nodes"]);
     std::fs::remove_dir_all(&n2).expect("node 2 is gone");
     let survey = quorate(&["recover", &n1]);
-    survey.check(0, &["out:best", "err:n2 and n3 alone", "err:Nothing was changed", "err:--give-up"]);
+    survey.check(
+        0,
+        &["out:best", "err:only n2 and n3 acknowledged", "err:Nothing was changed", "err:--give-up"],
+    );
     let old = cluster_of(&quorate(&["recover", &n1, "-o", "json"]));
     assert!(survey.stderr.contains(&old), "{survey:#?}");
     refused(&n1, &new, &old);

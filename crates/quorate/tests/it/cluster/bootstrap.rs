@@ -36,7 +36,7 @@ async fn start_with_data(cluster: &mut Cluster) -> Vec<Node<Words>> {
 }
 
 async fn wipe(cluster: &Cluster, node: &Node<Words>) {
-    shutdown(&node).await;
+    shutdown(node).await;
     std::fs::remove_dir_all(cluster.data_dir(node.id())).expect("the directory is unlocked");
 }
 
@@ -81,7 +81,7 @@ async fn two_empty_members_wait_and_their_old_directories_may_return() {
     let mut cluster = new_cluster(3);
     let mut nodes = start_with_data(&mut cluster).await;
     for node in &nodes {
-        shutdown(&node).await;
+        shutdown(node).await;
     }
     let aside = |cluster: &Cluster, id| cluster.data_dir(id).with_extension("aside");
     for id in [n(1), n(2)] {

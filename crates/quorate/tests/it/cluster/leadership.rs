@@ -27,7 +27,7 @@ async fn any_node_can_request_a_leadership_transfer() {
     assert!(matches!(refused, ClusterError::Refused(AdminRefusal::NotVoter(_))), "{refused}");
     assert_eq!(refused.applied(), WasApplied::No);
     for node in &nodes {
-        shutdown(&node).await;
+        shutdown(node).await;
     }
     let stopped = bounded(nodes[0].transfer_leadership()).await;
     assert_eq!(stopped, Err(ClusterError::Stopped { sent: false }));

@@ -41,7 +41,7 @@ async fn reads_on_every_node_use_the_lease() {
     }
     assert!(written > 0);
     for node in &nodes {
-        shutdown(&node).await;
+        shutdown(node).await;
     }
 }
 
@@ -58,6 +58,6 @@ async fn reads_use_read_index_by_default() {
     }
     for node in &nodes {
         assert_eq!((confirmed(node, "lease"), node.status().lease), (0, None));
-        shutdown(&node).await;
+        shutdown(node).await;
     }
 }

@@ -209,7 +209,7 @@ async fn stale_read_needs_no_quorum_and_reports_its_age() {
     bounded(alone.read(|words| words.0.len())).await.expect("the read succeeds");
     for node in &nodes {
         if node.id() != alone.id() {
-            stop(&node).await;
+            stop(node).await;
         }
     }
     bounded(alone.wait(|status| status.leader.is_none())).await.expect("the node runs");

@@ -73,7 +73,7 @@ async fn backup_from_any_node_includes_all_acknowledged_writes() {
     let (first, second) = (last_entry().await, last_entry().await);
     assert!(second == first || second.term > first.term, "only an election adds entries: {first}, {second}");
     for node in &nodes {
-        shutdown(&node).await;
+        shutdown(node).await;
     }
 }
 

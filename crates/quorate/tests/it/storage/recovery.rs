@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use std::fs;
 use std::path::{Path, PathBuf};
 
-use quorate::recovery::{Recovered, RecoveryError, Survey};
+use quorate::recovery::{Recovered, RecoveryError, RecoveryRefusal, Survey};
 use quorate::{ClusterId, Config, LogError, Node, StartError, Term};
 use quorate_raft::entry::HardState;
 use quorate_raft::types::WriteNumber;
@@ -200,3 +200,10 @@ async fn recovered_term_follows_the_last_entry() {
 
 /// The file that a recovery writes into each surviving data directory of the old cluster. A node refuses to start on a directory with this file.
 const TOMBSTONE: &str = "TOMBSTONE";
+
+#[test]
+fn recovery_without_directories_is_refused() {
+    let dir = tempfile::tempdir().expect("a directory");
+    let result = recover(&[], &dir.path().join("new"), ClusterId([1; 16]));
+    assert!(matches!(result, Err(RecoveryError::Refused(RecoveryRefusal::NoDirectories))), "{result:?}");
+}

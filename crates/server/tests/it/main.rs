@@ -2,25 +2,10 @@
 
 #![allow(clippy::unwrap_used)]
 
-mod backups;
-mod bad_input;
-mod cluster;
 mod config;
-mod connections;
-mod definitions;
-mod docs;
-mod fairness;
-mod feed;
 mod grpc;
-mod h2;
-mod idempotency;
-mod instances;
-mod interrupts;
+mod http;
+mod limits;
 mod metrics;
-mod openapi;
-mod probes;
-mod proposals;
-mod routes;
 mod start;
 mod support;
-mod work;

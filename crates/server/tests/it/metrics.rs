@@ -7,7 +7,7 @@ use std::process::Command;
 
 use serde_json::Value;
 
-use crate::support::{Cluster, get, tell};
+use crate::support::{Cluster, get, send};
 
 const INTRO: &str = "# Metrics and alerts
 
@@ -31,7 +31,7 @@ async fn metrics() -> BTreeMap<String, (String, String)> {
     let cluster = Cluster::one().await;
     // A metric with labels appears only after its first sample, so send one request.
     cluster.post("/v1/machines/lifecycle/instances", "{}").await;
-    let told = tell(cluster.address(), get("/metrics")).await;
+    let told = send(cluster.address(), get("/metrics")).await;
     let page = String::from_utf8(told.body.to_vec()).unwrap();
     let describes = |word: &str| {
         let lines = page.lines().filter_map(move |line| line.strip_prefix(word)?.split_once(' '));

@@ -4,9 +4,9 @@ use std::time::Instant;
 
 use serde_json::Value;
 
-use crate::support::{Ask, BOUND, Cluster, get, json_of, tell};
+use crate::support::{Cluster, DEADLINE, TestRequest, get, json_of, send};
 
-const PAGE: &str = include_str!("../../../../docs/http.md");
+const PAGE: &str = include_str!("../../../../../docs/http.md");
 
 /// Runs one `curl` command from `docs/http.md`. The port in the URL (7480, 7490 or 7500) selects the node.
 async fn check(cluster: &Cluster, command: &str) -> Value {
@@ -36,9 +36,9 @@ async fn check(cluster: &Cluster, command: &str) -> Value {
     let method = method.unwrap_or_else(|| if body.is_some() { "POST" } else { "GET" }.to_owned());
     let ask = headers
         .into_iter()
-        .fold(ask.method(method.leak()), |ask: Ask, (name, value)| ask.header(name, value));
+        .fold(ask.method(method.leak()), |ask: TestRequest, (name, value)| ask.header(name, value));
     let ask = ask.body(body.unwrap_or_default());
-    json_of(&ask, &tell(cluster.servers[server].api_address(), ask.clone()).await).1
+    json_of(&ask, &send(cluster.servers[server].api_address(), ask.clone()).await).1
 }
 
 /// Splits a shell command into words. Double quotes are not supported, because the commands in `docs/http.md` quote only with single quotes.
@@ -124,7 +124,7 @@ async fn the_page_shows_what_the_server_says() {
             let told = loop {
                 let mut told = check(&cluster, command).await;
                 mask(&mut told);
-                if !asks || told == shown || begin.elapsed() > BOUND {
+                if !asks || told == shown || begin.elapsed() > DEADLINE {
                     break told;
                 }
             };

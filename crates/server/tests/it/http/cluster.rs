@@ -4,7 +4,7 @@ use std::time::Instant;
 
 use serde_json::{Value, json};
 
-use crate::support::{BOUND, Cluster, get, post, tell};
+use crate::support::{Cluster, DEADLINE, get, post, send};
 
 const INSTANCES: &str = "/v1/machines/lifecycle/instances";
 
@@ -61,7 +61,7 @@ async fn a_follower_explains_that_it_asked_the_leader() {
         if status == 200 && outcome["term"] == term && leader(&cluster).await == led {
             break (led, follower, outcome);
         }
-        assert!(begin.elapsed() < BOUND, "no leader lasts for a proposal: {outcome}");
+        assert!(begin.elapsed() < DEADLINE, "no leader lasts for a proposal: {outcome}");
         cluster.post(&format!("{INSTANCES}/a/proposals"), r#"{"to":"Stopped"}"#).await;
         cluster.post(&format!("{INSTANCES}/a/proposals"), r#"{"to":"Init"}"#).await;
     };
@@ -186,7 +186,7 @@ async fn the_leadership_moves_to_the_chosen_node_and_a_stopping_leader_hands_it_
     let begin = Instant::now();
     while leader(&cluster).await == 2 {
         let (status, told) = cluster.post("/v1/cluster/transfer", "").await;
-        assert!(status != 400 && begin.elapsed() < BOUND, "nobody takes over: {told}");
+        assert!(status != 400 && begin.elapsed() < DEADLINE, "nobody takes over: {told}");
     }
     for (body, status, code) in [
         (r#"{"to":9}"#, 409, "refused"),
@@ -254,9 +254,9 @@ async fn a_node_of_an_older_feature_level_is_refused_before_it_is_added() {
     let cluster = Cluster::three().await;
     // The feature level rises when the leader has heard from all nodes.
     let begin = Instant::now();
-    let metrics = || tell(cluster.servers[0].api_address(), get("/metrics"));
+    let metrics = || send(cluster.servers[0].api_address(), get("/metrics"));
     while !String::from_utf8_lossy(&metrics().await.body).contains("\nquorate_feature_level 1\n") {
-        assert!(begin.elapsed() < BOUND, "the level never rises");
+        assert!(begin.elapsed() < DEADLINE, "the level never rises");
     }
     let ask = post("/v1/cluster/members", r#"{"peer":"127.0.0.1:9","max_feature_level":0}"#);
     let (status, problem) = cluster.check_on(0, ask).await;

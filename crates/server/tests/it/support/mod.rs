@@ -1,5 +1,7 @@
 //! Starts servers and sends requests for the tests. [`Cluster::check`] also checks that each answer is well-formed.
 
+pub(crate) mod h2;
+
 use std::net::{SocketAddr, TcpListener};
 use std::path::Path;
 use std::time::{Duration, Instant};
@@ -23,24 +25,24 @@ pub(crate) struct Cluster {
 
 /// An HTTP request that a test sends.
 #[derive(Clone, Debug)]
-pub(crate) struct Ask {
+pub(crate) struct TestRequest {
     pub(crate) method: &'static str,
     path: String,
     headers: Vec<(String, String)>,
-    body: Bytes,
+    pub(crate) body: Bytes,
     version: Version,
 }
 
 /// An HTTP response that a test has received.
 #[derive(Debug)]
-pub(crate) struct Told {
+pub(crate) struct TestResponse {
     pub(crate) status: u16,
     pub(crate) headers: HeaderMap,
     pub(crate) body: Bytes,
 }
 
 /// The time limit of every wait. It only ends a test that hangs.
-pub(crate) const BOUND: Duration = Duration::from_secs(180);
+pub(crate) const DEADLINE: Duration = Duration::from_secs(180);
 
 /// Settings for tests. Nodes may be slow on a busy machine, so the election timeout is the default one, and requests get more time.
 pub(crate) fn settings(directory: &Path) -> ServerConfig {
@@ -109,13 +111,13 @@ impl Cluster {
     }
 
     /// Sends a request to the first server.
-    pub(crate) async fn check(&self, ask: Ask) -> (u16, Value) {
+    pub(crate) async fn check(&self, ask: TestRequest) -> (u16, Value) {
         self.check_on(0, ask).await
     }
 
     /// Sends a request to one server and checks that the answer is well-formed; see [`json_of`].
-    pub(crate) async fn check_on(&self, server: usize, ask: Ask) -> (u16, Value) {
-        let told = tell(self.servers[server].api_address(), ask.clone()).await;
+    pub(crate) async fn check_on(&self, server: usize, ask: TestRequest) -> (u16, Value) {
+        let told = send(self.servers[server].api_address(), ask.clone()).await;
         json_of(&ask, &told)
     }
 
@@ -132,7 +134,7 @@ impl Cluster {
             if wanted(status, &told) {
                 return told;
             }
-            assert!(begin.elapsed() < BOUND, "{path} says {status} {told}");
+            assert!(begin.elapsed() < DEADLINE, "{path} says {status} {told}");
         }
     }
 
@@ -144,7 +146,7 @@ impl Cluster {
             if (status, &told["leader"]) == (200, &Value::from(to)) {
                 return;
             }
-            assert!(status != 400 && begin.elapsed() < BOUND, "node {to} does not lead: {status} {told}");
+            assert!(status != 400 && begin.elapsed() < DEADLINE, "node {to} does not lead: {status} {told}");
         }
     }
 
@@ -163,7 +165,7 @@ impl Cluster {
 }
 
 /// Parses the body as JSON. Also checks the media type and the status, and that an error has a hint and shows no server internals.
-pub(crate) fn json_of(ask: &Ask, told: &Told) -> (u16, Value) {
+pub(crate) fn json_of(ask: &TestRequest, told: &TestResponse) -> (u16, Value) {
     let media_type =
         told.headers.get(CONTENT_TYPE).unwrap_or_else(|| panic!("no media type: {ask:?} {told:?}"));
     let value: Value =
@@ -183,8 +185,8 @@ pub(crate) fn json_of(ask: &Ask, told: &Told) -> (u16, Value) {
 }
 
 /// A request without a body.
-pub(crate) fn get(path: &str) -> Ask {
-    Ask {
+pub(crate) fn get(path: &str) -> TestRequest {
+    TestRequest {
         method: "GET",
         path: path.to_owned(),
         headers: Vec::new(),
@@ -194,43 +196,43 @@ pub(crate) fn get(path: &str) -> Ask {
 }
 
 /// A request with a JSON body.
-pub(crate) fn post(path: &str, body: &str) -> Ask {
+pub(crate) fn post(path: &str, body: &str) -> TestRequest {
     get(path).method("POST").header("content-type", "application/json").body(body)
 }
 
 /// A PUT request with a TOML definition as its body.
-pub(crate) fn put_toml(path: &str, body: &str) -> Ask {
+pub(crate) fn put_toml(path: &str, body: &str) -> TestRequest {
     get(path).method("PUT").header("content-type", "application/toml").body(body)
 }
 
-impl Ask {
+impl TestRequest {
     /// Sets the HTTP method of the request.
-    pub(crate) fn method(mut self, method: &'static str) -> Ask {
+    pub(crate) fn method(mut self, method: &'static str) -> TestRequest {
         self.method = method;
         self
     }
 
     /// Adds a header. The same header can be added twice.
-    pub(crate) fn header(mut self, name: &str, value: &str) -> Ask {
+    pub(crate) fn header(mut self, name: &str, value: &str) -> TestRequest {
         self.headers.push((name.to_owned(), value.to_owned()));
         self
     }
 
     /// Sets the body of the HTTP request.
-    pub(crate) fn body(mut self, body: impl Into<Vec<u8>>) -> Ask {
+    pub(crate) fn body(mut self, body: impl Into<Vec<u8>>) -> TestRequest {
         self.body = Bytes::from(body.into());
         self
     }
 
     /// Uses HTTP/2 without an upgrade.
-    pub(crate) fn h2c(mut self) -> Ask {
+    pub(crate) fn h2c(mut self) -> TestRequest {
         self.version = Version::HTTP_2;
         self
     }
 }
 
 /// Sends a request over a new connection.
-pub(crate) async fn tell(address: SocketAddr, ask: Ask) -> Told {
+pub(crate) async fn send(address: SocketAddr, ask: TestRequest) -> TestResponse {
     let target = match ask.version {
         Version::HTTP_2 => format!("http://{address}{}", ask.path),
         _ => ask.path.clone(),
@@ -255,7 +257,7 @@ pub(crate) async fn tell(address: SocketAddr, ask: Ask) -> Told {
         sender.send_request(request).await.unwrap()
     };
     let (head, body) = response.into_parts();
-    Told {
+    TestResponse {
         status: head.status.as_u16(),
         headers: head.headers,
         body: body.collect().await.unwrap().to_bytes(),

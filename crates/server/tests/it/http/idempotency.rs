@@ -2,12 +2,12 @@
 
 use serde_json::json;
 
-use crate::support::{Ask, Cluster, post};
+use crate::support::{Cluster, TestRequest, post};
 
 const INSTANCES: &str = "/v1/machines/lifecycle/instances";
 const SESSION: &str = "00112233445566778899aabbccddeeff";
 
-fn start(body: &str) -> Ask {
+fn start(body: &str) -> TestRequest {
     post(&format!("{INSTANCES}/a/proposals"), body)
 }
 

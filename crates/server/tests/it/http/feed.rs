@@ -15,20 +15,20 @@ use tokio::io::{AsyncBufReadExt, AsyncWriteExt, BufReader};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::mpsc;
 
-use crate::support::{Ask, BOUND, Cluster, get, post, put_toml, tell};
+use crate::support::{Cluster, DEADLINE, TestRequest, get, post, put_toml, send};
 
-fn batch(lines: &[Value]) -> Ask {
+fn batch(lines: &[Value]) -> TestRequest {
     let lines = lines.iter().map(|line| format!("{line}\n")).collect::<String>();
     batch_of(&lines)
 }
 
-fn batch_of(text: &str) -> Ask {
+fn batch_of(text: &str) -> TestRequest {
     get("/v1/proposals").method("POST").header("content-type", "application/x-ndjson").body(text)
 }
 
 /// The responses to a complete batch, without the end line.
-async fn answers(address: SocketAddr, ask: Ask) -> Vec<Value> {
-    let told = tell(address, ask).await;
+async fn answers(address: SocketAddr, ask: TestRequest) -> Vec<Value> {
+    let told = send(address, ask).await;
     assert_eq!(told.status, 200, "{told:?}");
     let text = String::from_utf8(told.body.to_vec()).unwrap();
     let mut lines: Vec<Value> = text.lines().map(|line| serde_json::from_str(line).unwrap()).collect();
@@ -132,7 +132,7 @@ impl Watch {
                     return Some(serde_json::from_str(&data).unwrap());
                 }
             }
-            let frame = tokio::time::timeout(BOUND, self.body.frame()).await.expect("a part in time");
+            let frame = tokio::time::timeout(DEADLINE, self.body.frame()).await.expect("a part in time");
             let Some(frame) = frame else {
                 eprintln!("the answer ended");
                 return None;
@@ -249,7 +249,7 @@ async fn a_webhook_gets_each_event_in_order_also_after_refusals_and_another_lead
     };
     let mut next = BTreeSet::new();
     let mut expect = async |id: u64| loop {
-        let (signature, event) = tokio::time::timeout(BOUND, received.recv()).await.unwrap().unwrap();
+        let (signature, event) = tokio::time::timeout(DEADLINE, received.recv()).await.unwrap().unwrap();
         assert!(signature.unwrap().starts_with("t="), "it is signed");
         let got: u64 = event["id"].as_str().unwrap().parse().unwrap();
         // After a leader change some events may be delivered again, but none may be missing.
@@ -354,7 +354,7 @@ async fn an_event_that_a_webhook_refuses_does_not_count_as_delivered() {
 async fn a_failing_webhook_shows_in_the_status_and_the_metrics_until_it_recovers_or_is_deleted() {
     let cluster = Cluster::one().await;
     let metrics =
-        async || String::from_utf8(tell(cluster.address(), get("/metrics")).await.body.to_vec()).unwrap();
+        async || String::from_utf8(send(cluster.address(), get("/metrics")).await.body.to_vec()).unwrap();
     let set = async |url: &str| {
         let body = json!({ "url": url }).to_string();
         assert_eq!(cluster.check(post("/v1/webhooks/mail", &body).method("PUT")).await.0, 200);

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use serde_json::{Value, json};
 
-use crate::support::{Ask, Cluster, get, post, put_toml, tell};
+use crate::support::{Cluster, TestRequest, get, post, put_toml, send};
 
 const JOB: &str = r#"
 format = 1
@@ -32,7 +32,7 @@ async fn create(cluster: &Cluster, id: &str) {
     assert_eq!(status, 201);
 }
 
-fn take(key: &str, query: &str) -> Ask {
+fn take(key: &str, query: &str) -> TestRequest {
     post(&format!("/v1/machines/job/take{query}"), r#"{"state":"Queued","event":"start"}"#)
         .header("Idempotency-Key", key)
 }
@@ -57,7 +57,7 @@ async fn workers_that_waited_find_their_jobs_again() {
     let keys: Vec<String> = (0..8).map(|number| format!("worker-{number}")).collect();
     let waiting = keys.iter().enumerate().map(|(place, key)| {
         let address = cluster.servers[place % 3].api_address();
-        tokio::spawn(tell(address, take(key, "?wait=1m")))
+        tokio::spawn(send(address, take(key, "?wait=1m")))
     });
     let waiting: Vec<_> = waiting.collect();
     for number in 0..keys.len() {
@@ -114,9 +114,9 @@ async fn instances_move_to_a_new_version_in_steps() {
     assert_eq!((&plan["version"], &plan["rows"][0]["to"]), (&json!(3), &json!("Waiting")));
     let (status, moved) = cluster.post("/v1/machines/job/migration", "").await;
     assert_eq!((status, &moved["moved"], &moved["cursor"]), (200, &json!(5), &Value::Null), "{moved}");
-    let picture = tell(cluster.address(), get("/v1/machines/job/diagram")).await;
+    let picture = send(cluster.address(), get("/v1/machines/job/diagram")).await;
     assert!(String::from_utf8_lossy(&picture.body).contains("▶ Waiting (5)"));
-    let picture = tell(cluster.address(), get("/v1/machines/job/diagram?format=svg")).await;
+    let picture = send(cluster.address(), get("/v1/machines/job/diagram?format=svg")).await;
     assert!(picture.body.starts_with(b"<svg") && picture.headers["content-type"] == "image/svg+xml");
 }
 

@@ -8,7 +8,7 @@ use hyper_util::rt::{TokioExecutor, TokioIo};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 
-use crate::support::{BOUND, Cluster, get, json_of, post, tell};
+use crate::support::{Cluster, DEADLINE, get, json_of, post, send};
 
 const INSTANCES: &str = "/v1/machines/lifecycle/instances";
 
@@ -25,7 +25,7 @@ async fn closed_after(cluster: &Cluster, bytes: &str) {
     let mut stream = TcpStream::connect(cluster.address()).await.unwrap();
     stream.write_all(bytes.as_bytes()).await.unwrap();
     let mut rest = Vec::new();
-    let end = tokio::time::timeout(BOUND, stream.read_to_end(&mut rest)).await;
+    let end = tokio::time::timeout(DEADLINE, stream.read_to_end(&mut rest)).await;
     assert!(end.is_ok(), "still open after {bytes:?}");
 }
 
@@ -39,7 +39,7 @@ async fn a_connection_that_says_nothing_whole_is_closed() {
 
 /// The number of open connections, including the one of this request.
 async fn open_connections(cluster: &Cluster) -> u64 {
-    let told = tell(cluster.address(), get("/metrics")).await;
+    let told = send(cluster.address(), get("/metrics")).await;
     let page = String::from_utf8(told.body.to_vec()).unwrap();
     let line = page.lines().find_map(|line| line.strip_prefix("quorate_http_connections "));
     line.unwrap().parse().unwrap()
@@ -54,11 +54,11 @@ async fn a_client_that_does_not_read_its_answers_is_cut_off() {
     let mut stream = socket.connect(cluster.address()).await.unwrap();
     // Send so many requests that the unread answers overflow the socket buffers. The write may fail if the server closes the connection first.
     let ask = "GET / HTTP/1.1\r\nhost: localhost\r\n\r\n".repeat(20_000);
-    let sent = tokio::time::timeout(BOUND, stream.write_all(ask.as_bytes())).await;
+    let sent = tokio::time::timeout(DEADLINE, stream.write_all(ask.as_bytes())).await;
     assert!(sent.is_ok(), "the server neither reads on nor closes");
     let begin = Instant::now();
     while open_connections(&cluster).await > 1 {
-        assert!(begin.elapsed() < BOUND, "the connection is still open");
+        assert!(begin.elapsed() < DEADLINE, "the connection is still open");
     }
 }
 
@@ -76,7 +76,7 @@ async fn an_idle_connection_of_http2_ends() {
         hyper::Request::get(format!("http://{}/", cluster.address())).body(Full::default()).unwrap();
     assert_eq!(sender.send_request(request).await.unwrap().status(), 200);
     assert!(
-        tokio::time::timeout(BOUND, ended).await.is_ok(),
+        tokio::time::timeout(DEADLINE, ended).await.is_ok(),
         "the server ends it, though the client keeps it"
     );
 }
@@ -119,14 +119,14 @@ async fn one_connection_too_many_is_told_so() {
     let mut begin = [0; 15];
     first.read_exact(&mut begin).await.unwrap();
     assert_eq!(&begin, b"HTTP/1.1 200 OK");
-    let told = tell(cluster.address(), get("/")).await;
+    let told = send(cluster.address(), get("/")).await;
     let text = String::from_utf8_lossy(&told.body).into_owned();
     assert_eq!(told.status, 503, "{text}");
     let problem: quorate_api::problem::Problem = serde_json::from_str(&text).unwrap();
     assert_eq!(problem.code, quorate_api::problem::ProblemCode::Overloaded);
     drop(first);
     // The server allows only one connection at a time. Retry until the server has noticed that the connection `first` is closed.
-    while tell(cluster.address(), get("/")).await.status != 200 {
+    while send(cluster.address(), get("/")).await.status != 200 {
         tokio::task::yield_now().await;
     }
 }
@@ -165,7 +165,7 @@ async fn metrics_are_in_the_text_form_of_openmetrics() {
     cluster.post(&proposals, r#"{"event":"start"}"#).await;
     cluster.post(&proposals, r#"{"event":"start"}"#).await;
     cluster.get("/no/such/route").await;
-    let told = tell(cluster.address(), get("/metrics")).await;
+    let told = send(cluster.address(), get("/metrics")).await;
     assert_eq!(told.status, 200);
     assert_eq!(told.headers["content-type"], "application/openmetrics-text; version=1.0.0; charset=utf-8");
     let page = String::from_utf8(told.body.to_vec()).unwrap();
@@ -195,6 +195,6 @@ async fn metrics_are_in_the_text_form_of_openmetrics() {
         assert!(ends, "every histogram ends in infinity: {name}");
     }
     let ask = get("/metrics?x=1");
-    let told = tell(cluster.address(), ask.clone()).await;
+    let told = send(cluster.address(), ask.clone()).await;
     assert_eq!(json_of(&ask, &told).0, 400);
 }

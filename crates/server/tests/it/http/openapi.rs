@@ -2,7 +2,7 @@
 
 use serde_json::{Value, json};
 
-use crate::support::{Cluster, get, json_of, post, put_toml, tell};
+use crate::support::{Cluster, get, json_of, post, put_toml, send};
 
 /// Describes the first mismatch between a value and its schema. A field that the schema does not list is a mismatch too.
 fn misfit(page: &Value, schema: &Value, value: &Value, place: &str) -> Option<String> {
@@ -97,7 +97,7 @@ async fn the_answers_of_all_routes_fit_their_description() {
     let (mut tried, mut misfits) = (std::collections::BTreeSet::new(), Vec::new());
     for (path, ask) in asks {
         let path = path.replace('…', "/v1/machines/{machine}/instances/{id}").replace("/job/", "/{machine}/");
-        let told = tell(cluster.address(), ask.clone()).await;
+        let told = send(cluster.address(), ask.clone()).await;
         let (status, value) = json_of(&ask, &told);
         let method = ask.method.to_lowercase();
         let answer =

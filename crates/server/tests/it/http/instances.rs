@@ -1,6 +1,6 @@
 //! The routes for instances.
 
-use crate::support::{Cluster, get, post, tell};
+use crate::support::{Cluster, get, post, send};
 use serde_json::{Value, json};
 
 const INSTANCES: &str = "/v1/machines/lifecycle/instances";
@@ -192,7 +192,7 @@ async fn a_stale_read_tells_how_old_it_may_be() {
         let path = format!("/v1/machines/{path}").trim_end_matches('/').to_owned();
         let (status, fresh) = cluster.get(&path).await;
         assert_eq!(status, 200, "{path}");
-        let told = tell(cluster.address(), get(&format!("{path}?consistency=stale"))).await;
+        let told = send(cluster.address(), get(&format!("{path}?consistency=stale"))).await;
         assert_eq!(told.status, 200, "{path}");
         assert_eq!(serde_json::from_slice::<Value>(&told.body).unwrap(), fresh, "{path}");
         let header = |name: &str| told.headers.get(name).map(|value| value.to_str().unwrap().to_owned());
@@ -200,7 +200,7 @@ async fn a_stale_read_tells_how_old_it_may_be() {
         assert!(term.parse::<u64>().unwrap() >= 1 && index.parse::<u64>().unwrap() >= 2, "{term}:{index}");
         assert!(header("quorate-applied-ms").unwrap().parse::<u64>().unwrap() > 1_700_000_000_000);
         assert!(header("quorate-contact-ms").unwrap().parse::<u64>().is_ok(), "the only voter is a quorum");
-        let told = tell(cluster.address(), get(&path)).await;
+        let told = send(cluster.address(), get(&path)).await;
         assert!(told.headers.get("quorate-applied").is_none(), "a linearizable read has no age");
     }
 }

@@ -4,7 +4,7 @@ use std::time::{Duration, Instant};
 
 use serde_json::json;
 
-use crate::h2::{GRPC, H2, Open, REFLECTION, Secure, bounded, message};
+use crate::support::h2::{GRPC, H2, Open, REFLECTION, Secure, bounded, message};
 use crate::support::{Cluster, get};
 
 const INSTANCES: &str = "/v1/machines/lifecycle/instances";

@@ -6,8 +6,8 @@ use serde_json::json;
 use tokio::net::TcpStream;
 use tokio::task::JoinSet;
 
-use crate::h2::{JSON, Secure, bounded};
 use crate::support::Cluster;
+use crate::support::h2::{JSON, Secure, bounded};
 
 const INSTANCES: &str = "/v1/machines/lifecycle/instances";
 const HOUR: Duration = Duration::from_secs(3_600);

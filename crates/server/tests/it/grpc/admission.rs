@@ -4,8 +4,8 @@ use std::time::Duration;
 
 use tokio::task::JoinSet;
 
-use crate::h2::{GRPC, H2, REFLECTION, Secure, bounded, prefix};
 use crate::support::Cluster;
+use crate::support::h2::{GRPC, H2, REFLECTION, Secure, bounded, prefix};
 
 const HEALTH: &str = "/grpc.health.v1.Health/Check";
 const METHODS: [&str; 5] = [

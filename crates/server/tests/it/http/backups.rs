@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpSocket;
 
-use crate::support::{BOUND, Cluster, get, tell};
+use crate::support::{Cluster, DEADLINE, get, send};
 
 const INSTANCES: &str = "/v1/machines/lifecycle/instances";
 
@@ -13,11 +13,11 @@ const INSTANCES: &str = "/v1/machines/lifecycle/instances";
 async fn a_node_sends_one_backup_at_a_time() {
     let cluster = Cluster::one().await;
     let other = cluster.servers[0].node().backup().await.unwrap();
-    let told = tell(cluster.address(), get("/v1/backup")).await;
+    let told = send(cluster.address(), get("/v1/backup")).await;
     assert_eq!((told.status, &told.headers["retry-after"]), (429, &"1".parse().unwrap()));
     assert!(String::from_utf8_lossy(&told.body).contains("another backup is being read from this node"));
     drop(other);
-    let told = tell(cluster.address(), get("/v1/backup")).await;
+    let told = send(cluster.address(), get("/v1/backup")).await;
     assert_eq!((told.status, &told.body[..8]), (200, &b"QRTESNP\n"[..]));
     assert_eq!(told.headers["content-length"], told.body.len().to_string());
 }
@@ -43,8 +43,8 @@ async fn a_client_that_does_not_read_its_backup_is_cut_off() {
     stream.read_exact(&mut begin).await.unwrap();
     assert_eq!(&begin, b"HTTP/1.1 200 OK");
     let begin = Instant::now();
-    while tell(cluster.address(), get("/v1/backup")).await.status != 200 {
-        assert!(begin.elapsed() < BOUND, "the connection is still open");
+    while send(cluster.address(), get("/v1/backup")).await.status != 200 {
+        assert!(begin.elapsed() < DEADLINE, "the connection is still open");
     }
     let mut rest = Vec::new();
     let end = stream.read_to_end(&mut rest).await;

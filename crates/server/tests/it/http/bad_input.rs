@@ -5,7 +5,7 @@ use std::time::Duration;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 
-use crate::support::{BOUND, Cluster, get, json_of, put_toml, tell};
+use crate::support::{Cluster, DEADLINE, get, json_of, put_toml, send};
 
 const INSTANCES: &str = "/v1/machines/lifecycle/instances";
 
@@ -79,7 +79,7 @@ async fn a_huge_body_is_refused_before_it_is_read() {
     .await;
     assert!(unannounced.starts_with("HTTP/1.1 413"), "{unannounced}");
     let ask = put_toml("/v1/machines/m", &"x".repeat(5000)).h2c();
-    let told = tell(cluster.address(), ask.clone()).await;
+    let told = send(cluster.address(), ask.clone()).await;
     assert_eq!(json_of(&ask, &told).1["code"], "too_large");
     assert_eq!(cluster.post(INSTANCES, "{}").await.0, 201, "the server goes on");
 }
@@ -130,7 +130,7 @@ async fn bodies_share_a_budget_and_each_connection_leaves_as_much_as_it_takes() 
     // Only a few bodies of 200 KiB fit into the budget of 1 MiB, so the server must refuse at least 8 of the 16 requests.
     for _ in 0..8 {
         let refused =
-            tokio::time::timeout(BOUND, answers.join_next()).await.expect("many bodies are refused");
+            tokio::time::timeout(DEADLINE, answers.join_next()).await.expect("many bodies are refused");
         let (answered, answer) = refused.unwrap().unwrap();
         assert!(!answered || answer.starts_with(b"HTTP/1.1 429"), "{answer:?}");
     }

@@ -1,6 +1,6 @@
 //! The table of routes, and the answers to unknown paths and methods.
 
-use crate::support::{Cluster, get, json_of, post, tell};
+use crate::support::{Cluster, get, json_of, post, send};
 
 #[tokio::test]
 async fn the_first_page_names_every_route_and_each_of_them_exists() {
@@ -12,7 +12,7 @@ async fn the_first_page_names_every_route_and_each_of_them_exists() {
     for route in routes {
         let path = path_of(route);
         let method = route["method"].as_str().unwrap().to_owned().leak();
-        let told = tell(cluster.address(), get(&path).method(method)).await;
+        let told = send(cluster.address(), get(&path).method(method)).await;
         assert!(![405, 501].contains(&told.status), "{route}");
         let code = String::from_utf8_lossy(&told.body).contains("unknown_route");
         assert!(!code, "{route}");
@@ -32,7 +32,7 @@ async fn no_route_that_changes_something_takes_what_a_web_page_can_send_unasked(
             let ask = get(&path).method(method).body("{}");
             let ask =
                 media_type.into_iter().fold(ask, |ask, media_type| ask.header("content-type", media_type));
-            let told = tell(cluster.address(), ask).await;
+            let told = send(cluster.address(), ask).await;
             let refused =
                 (told.status, String::from_utf8_lossy(&told.body).contains("Content-Type: application/json"));
             assert_eq!(
@@ -104,20 +104,20 @@ async fn an_unknown_route_is_told_the_nearest_one() {
 async fn a_wrong_method_is_told_the_right_ones() {
     let cluster = Cluster::one().await;
     let ask = get("/v1/machines/a/instances").method("DELETE");
-    let told = tell(cluster.address(), ask.clone()).await;
+    let told = send(cluster.address(), ask.clone()).await;
     let (status, problem) = json_of(&ask, &told);
     assert_eq!((status, problem["code"].as_str()), (405, Some("method_not_allowed")));
     assert_eq!(told.headers["allow"], "POST, GET");
-    let told = tell(cluster.address(), get("/v1/cluster").method("HEAD")).await;
+    let told = send(cluster.address(), get("/v1/cluster").method("HEAD")).await;
     assert_eq!((told.status, told.body.len()), (200, 0));
 }
 
 #[tokio::test]
 async fn head_has_the_length_of_get_and_no_body_and_a_last_part_is_not_empty() {
     let cluster = Cluster::one().await;
-    let bytes = tell(cluster.address(), get("/")).await.body.len().to_string();
+    let bytes = send(cluster.address(), get("/")).await.body.len().to_string();
     for ask in [get("/"), get("/").h2c()] {
-        let told = tell(cluster.address(), ask.method("HEAD")).await;
+        let told = send(cluster.address(), ask.method("HEAD")).await;
         assert!(
             told.status == 200 && told.body.is_empty() && told.headers["content-length"] == bytes,
             "{told:?}"

@@ -1,0 +1,3 @@
+//! The gRPC interface.
+
+mod admission;

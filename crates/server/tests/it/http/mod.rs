@@ -1,0 +1,15 @@
+//! The HTTP interface: one module for each resource, and the OpenAPI document.
+
+mod backups;
+mod bad_input;
+mod cluster;
+mod definitions;
+mod docs;
+mod feed;
+mod idempotency;
+mod instances;
+mod openapi;
+mod probes;
+mod proposals;
+mod routes;
+mod workflows;

@@ -1,0 +1,5 @@
+//! Limits that apply to both interfaces: connections, fair shares and interrupts.
+
+mod connections;
+mod fairness;
+mod interrupts;

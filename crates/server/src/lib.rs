@@ -25,24 +25,32 @@
 //! - `config/`: settings
 //! - `telemetry/`: logs, metrics and traces
 
+#[path = "net/accept.rs"]
 mod accept;
+#[path = "auth/authenticator.rs"]
 mod access;
 mod admission;
 mod app;
+#[path = "auth/audit.rs"]
 mod audit;
 mod backup;
 mod batches;
 mod call;
+#[path = "auth/caller.rs"]
 mod caller;
 mod cluster;
 mod config;
+#[path = "net/connection.rs"]
 mod connection;
+#[path = "net/connection_limit.rs"]
 mod connection_limit;
 mod definitions;
 mod discovery;
+#[path = "feed/reader.rs"]
 mod feed;
 mod grpc;
 mod grpc_body;
+#[path = "feed/hub.rs"]
 mod hub;
 mod instances;
 mod interrupt;
@@ -55,6 +63,7 @@ mod probes;
 mod problem;
 mod proposals;
 mod proto;
+#[path = "net/quota.rs"]
 mod quota;
 mod routes;
 mod rules;
@@ -70,7 +79,9 @@ mod translate;
 mod ui;
 mod waiting;
 mod watch;
+#[path = "feed/health.rs"]
 mod webhook_health;
+#[path = "feed/delivery.rs"]
 mod webhooks;
 
 pub use config::{

@@ -1,83 +1,83 @@
-//! The server: a node with its HTTP interface.
+//! Startup and shutdown.
 //!
-//! **Start**: the server binds both sockets, so that nothing is written if a port is in use. Then the node opens its data and joins the cluster. Then the
-//! server accepts connections.
-//!
-//! **Stop**: every step has a time limit.
-//! 1. The server accepts no more connections, and ends the requests that wait or stream.
-//! 2. If the node is the leader, it hands the leadership over (at most an election timeout), so that clients do not wait for an election.
-//! 3. Open requests are finished (at most `timeouts.shutdown`) while the node still runs, so that every request gets its answer.
-//! 4. The node finishes its writes and stops. The data directory is free again.
-//!
-//! If the node fails (a broken disk, a bug), the server stops too. [`RunningServer::failed`] returns the reason.
+//! The server binds both sockets before the node opens its data, so nothing is written if a port is in
+//! use. If the node fails, the server stops too.
 
 use std::io;
 use std::net::{SocketAddr, TcpListener};
-use std::pin::Pin;
+use std::sync::Arc;
 
 use quorate::{Node, NodeError, NodeId};
 use quorate_machine::Registry;
 use quorate_tls::Tls;
 use tokio::task::JoinHandle;
-use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 
-use crate::accept::accept;
-use crate::access::tell_if_open;
-use crate::app::App;
+use crate::auth::observed_registry;
 use crate::config::{ConfigError, ServerConfig};
-use crate::connection_limit::fit_to_open_files;
-use crate::task::boxed;
-use crate::{discovery, webhooks};
+use crate::discovery;
+use crate::feed::WebhookSender;
+use crate::middleware::{self, AllowedHosts};
+use crate::net::accept::Acceptor;
+use crate::net::connection_limit::connection_capacity;
+use crate::service::Service;
+use crate::telemetry::export_proposal_traces;
 
-/// The entry point of this crate: call `Server::start` to run a Quorate node with its HTTP API.
+/// Starts a Quorate node with its HTTP and gRPC interfaces. See the [crate documentation](crate) for an
+/// example.
+#[derive(Debug)]
 pub struct Server;
 
-/// Sockets that are already bound. The server uses them instead of the listen addresses in the settings.
+/// Sockets that are already bound, to use instead of the listen addresses in the settings.
 #[derive(Debug, Default)]
 pub struct Listeners {
-    /// The listening socket for clients.
+    /// The socket for clients.
     pub api: Option<TcpListener>,
-    /// The listening socket for peers.
+    /// The socket for peers.
     pub peer: Option<TcpListener>,
 }
 
-/// A running server. It stops with [`RunningServer::shutdown`], or if its node fails. If it is dropped, it stops without finishing requests.
+/// A running server.
+///
+/// It runs until [`RunningServer::shutdown`] is called or its node fails. Dropping it stops the server
+/// without waiting for open requests.
 pub struct RunningServer {
-    node: Node<Registry>,
+    pub(crate) service: Service,
     api_address: SocketAddr,
     peer_address: SocketAddr,
-    stopping: CancellationToken,
     connections: TaskTracker,
     acceptor: JoinHandle<()>,
-    patience: std::time::Duration,
 }
 
-/// The reason why a server does not start. Every message has advice for the user.
+/// Why a server did not start. Each message says how to fix the problem.
 #[derive(Debug, thiserror::Error)]
+#[non_exhaustive]
 pub enum StartError {
     /// The settings are invalid.
     #[error("{0}")]
     Config(#[from] ConfigError),
-    /// The server cannot listen on an address.
-    #[error("cannot listen for {side} on {address}: {}", listen_help(.source, .setting))]
+    /// A socket could not be bound.
+    #[error("cannot listen for {side} on {address}: {}", listen_hint(.source, .setting))]
     Listen {
-        /// The purpose of the socket: `clients` or `peers`.
+        /// Whom the socket is for: `clients` or `peers`.
         side: &'static str,
         /// The address that could not be bound.
         address: String,
-        /// The name of the setting that specifies the socket's listen address.
+        /// The setting that specifies the address.
         setting: &'static str,
-        /// The error of the operating system.
+        /// The error from the operating system.
         source: io::Error,
     },
-    /// The node does not start. For example, its data directory is in use, not writable, damaged, or belongs to another cluster.
+    /// The node did not start. For example, its data directory is in use, not writable, corrupt, or
+    /// belongs to another cluster.
     #[error("{0}")]
     Node(#[from] quorate::StartError),
 }
 
 impl Server {
-    /// Starts a server with these settings. Must be called within a tokio runtime. Raises the process's soft limit on open files to the hard limit.
+    /// Starts a server on the current tokio runtime.
+    ///
+    /// This raises the process's soft limit on open files to the hard limit.
     ///
     /// # Errors
     /// See [`StartError`].
@@ -85,71 +85,61 @@ impl Server {
         Server::start_on(config, Listeners::default()).await
     }
 
-    /// Starts a server on bound sockets.
+    /// Like [`Server::start`], with sockets that are already bound.
     ///
     /// # Errors
     /// See [`StartError`].
-    pub fn start_on(
-        config: ServerConfig,
-        listeners: Listeners,
-    ) -> Pin<Box<dyn Future<Output = Result<RunningServer, StartError>> + Send>> {
-        // Rust compiles an unboxed future in the crate that awaits it. With the box, the server is compiled once in this crate, and not again in
-        // each program and test that starts a server.
-        Box::pin(Server::start_tasks(config, listeners))
+    pub async fn start_on(config: ServerConfig, listeners: Listeners) -> Result<RunningServer, StartError> {
+        start(config, listeners, Registry::new()).await
     }
+}
 
-    /// Checks the settings, starts the node, and starts the tasks that serve clients.
-    async fn start_tasks(
-        mut config: ServerConfig,
-        listeners: Listeners,
-    ) -> Result<RunningServer, StartError> {
+/// The future is boxed so that it is compiled here, not in every crate that starts a server.
+pub(crate) fn start(
+    mut config: ServerConfig,
+    listeners: Listeners,
+    registry: Registry,
+) -> futures_util::future::BoxFuture<'static, Result<RunningServer, StartError>> {
+    Box::pin(async move {
         config.validate()?;
         if config.joined()?.is_none() && config.cluster.join.is_some() {
             let message = "this node has not been added to the cluster yet; run `quorate server --join`";
             return Err(ConfigError::new("cluster.join", message).into());
         }
         let tls = config.load_tls()?;
-        let max_connections = fit_to_open_files(config.limits.max_connections).map_err(ConfigError::other)?;
+        let max_connections = connection_capacity(config.limits.max_connections)?;
         if tls.is_none() && config.listen.insecure {
             tracing::warn!(
-                "connections are not encrypted, and anyone who reaches this node can change the cluster (listen.insecure)"
+                "connections are not encrypted, and anyone who can reach this node can change the cluster \
+                 (listen.insecure)"
             );
         }
-        let (api, api_address) = bound(listeners.api, "clients", &config.listen.api, "listen.api")?;
-        let (peer, peer_address) = bound(listeners.peer, "peers", &config.listen.peer, "listen.peer")?;
-        let node = start_node(&config, tls.clone(), peer, peer_address, api_address).await?;
-        let listener = tokio::net::TcpListener::from_std(api).map_err(|source| StartError::Listen {
-            side: "clients",
-            address: api_address.to_string(),
-            setting: "listen.api",
-            source,
-        })?;
-        let app = App::new(node.clone(), &config);
-        tokio::spawn(crate::telemetry::export_proposal_traces(node.traces()));
-        let (stopping, connections) = (app.stopping.clone(), TaskTracker::new());
-        let deliveries = (webhooks::run(app.clone()), stopping.clone());
-        tokio::spawn(boxed(async move {
-            deliveries.1.run_until_cancelled(deliveries.0).await;
-        }));
-        if let Some(seed) = config.cluster.join.clone() {
-            let discovery = discovery::run(node.clone(), seed, tls.clone());
-            let discovery = stopping.clone().run_until_cancelled_owned(discovery);
-            tokio::spawn(boxed(async move {
-                discovery.await;
-            }));
-        }
-        if tls.is_some() {
-            let (app, stopping) = (app.clone(), stopping.clone());
-            connections.spawn(boxed(async move {
-                stopping.run_until_cancelled(tell_if_open(app)).await;
-            }));
-        }
-        let acceptor = tokio::spawn(boxed(accept(listener, tls, app, max_connections, connections.clone())));
-        stop_with_the_node(&node, &stopping);
+        let (api, api_address) = bind(
+            listeners.api,
+            "clients",
+            &config.listen.api,
+            "listen.api",
+            tokio::net::TcpListener::from_std,
+        )?;
+        let (peer, peer_address) = bind(listeners.peer, "peers", &config.listen.peer, "listen.peer", Ok)?;
+        let (registry, principals) = observed_registry(registry);
+        let node = node_builder(&config, tls.clone(), peer_address, api_address)
+            .listener(peer)
+            .start(registry)
+            .await?;
+
+        let service = Service::start(node, principals, &config);
+        spawn_background_tasks(&service, &config, tls.as_ref());
+        let router = middleware::router(&service, AllowedHosts::new(&config)).await;
+        let connections = TaskTracker::new();
+        let acceptor = tokio::spawn(Acceptor::new(service.clone(), router, tls).run(
+            api,
+            max_connections,
+            connections.clone(),
+        ));
         tracing::info!(node = config.node.id, api = %api_address, peer = %peer_address, "server started");
-        let patience = config.timeouts.shutdown;
-        Ok(RunningServer { node, api_address, peer_address, stopping, connections, acceptor, patience })
-    }
+        Ok(RunningServer { service, api_address, peer_address, connections, acceptor })
+    })
 }
 
 impl RunningServer {
@@ -158,146 +148,157 @@ impl RunningServer {
         self.api_address
     }
 
-    /// The address on which the node listens for the other nodes.
+    /// The address on which the node listens for its peers.
     pub fn peer_address(&self) -> SocketAddr {
         self.peer_address
     }
 
-    /// The Raft node that this server runs.
+    /// The node that this server runs.
     pub fn node(&self) -> &Node<Registry> {
-        &self.node
+        &self.service.node
     }
 
-    /// Waits until the node has stopped or failed. Returns the reason.
+    /// Waits until the node has stopped or failed, and returns the reason.
     pub async fn failed(&self) -> NodeError {
-        self.node.stopped().await.err().unwrap_or(NodeError::Stopped)
+        self.node().stopped().await.err().unwrap_or(NodeError::Stopped)
     }
 
-    /// Stops the server gracefully: hands the leadership over, finishes open requests and stops the node. Returns when the data directory is free.
+    /// Stops the server gracefully, and returns when the data directory is free.
+    ///
+    /// 1. The server stops accepting connections, and ends the requests that wait or stream.
+    /// 2. A leader transfers its leadership, which takes at most an election timeout.
+    /// 3. Open requests finish, for at most `timeouts.shutdown`.
+    /// 4. The node completes its writes and stops.
     pub async fn shutdown(self) {
-        self.stopping.cancel();
-        self.node.resign().await;
-        self.finish().await;
+        self.service.stopping.cancel();
+        self.node().resign().await;
+        self.shutdown_with_all().await;
     }
 
-    /// Stops the server without handing the leadership over, because all other servers of the cluster stop too.
-    pub async fn shutdown_with_all(self) {
-        self.finish().await;
-    }
-
-    async fn finish(mut self) {
-        self.stopping.cancel();
+    /// Like [`RunningServer::shutdown`], but without transferring the leadership. Use it when the whole
+    /// cluster is stopping.
+    pub async fn shutdown_with_all(mut self) {
+        self.service.stopping.cancel();
         let _ = (&mut self.acceptor).await;
         self.connections.close();
-        if tokio::time::timeout(self.patience, self.connections.wait()).await.is_err() {
+        if tokio::time::timeout(self.service.timeouts.shutdown, self.connections.wait()).await.is_err() {
             tracing::warn!(
                 open = self.connections.len(),
-                "open requests did not end in time; the node stops anyway"
+                "open requests did not finish in time; stopping anyway"
             );
         }
-        // The node logs its own failure.
-        let _ = self.node.shutdown_now().await;
+        // A failure of the node has already been logged.
+        let _ = self.node().shutdown_now().await;
         tracing::info!("server stopped");
+    }
+}
+
+impl std::fmt::Debug for RunningServer {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_struct("RunningServer")
+            .field("api_address", &self.api_address)
+            .field("peer_address", &self.peer_address)
+            .finish_non_exhaustive()
     }
 }
 
 impl Drop for RunningServer {
     fn drop(&mut self) {
-        self.stopping.cancel();
+        self.service.stopping.cancel();
     }
 }
 
-async fn start_node(
+fn node_builder(
     config: &ServerConfig,
     tls: Option<Tls>,
-    listener: TcpListener,
     peer_address: SocketAddr,
     api_address: SocketAddr,
-) -> Result<Node<Registry>, StartError> {
-    let mut members: Vec<(u64, String)> =
-        config.cluster.members.iter().map(|member| (member.id, member.peer.clone())).collect();
-    if members.is_empty() && config.joined_cluster().is_none() {
-        let told = config.advertised_peer(peer_address).unwrap_or_else(|| {
-            tracing::warn!(
-                listens = %peer_address,
-                "other nodes cannot connect to this node: set advertise.peer to an address that they can use"
-            );
-            peer_address.to_string()
-        });
-        members.push((config.node.id, told));
+) -> quorate::NodeBuilder<Registry> {
+    // The settings have been validated, so no id is 0.
+    let (id, advertised) = (NodeId::new(config.node.id), config.advertised_peer(peer_address));
+    let mut members = Vec::new();
+    for member in &config.cluster.members {
+        members.push((NodeId::new(member.id), member.peer.clone()));
     }
-    let told = config.advertised_api(api_address).unwrap_or_default();
-    let builder = Node::builder(&config.node.data_dir)
-        .id(NodeId::new(config.node.id))
-        .cluster_token(config.cluster.token.clone())
-        .listener(listener)
-        .peers(members.into_iter().map(|(id, address)| (NodeId::new(id), address)))
-        .api_address(told)
-        .config(config.node_config());
-    let builder = match config.joined_cluster() {
-        Some(cluster) => builder.join(cluster),
-        None => builder,
-    };
-    let builder = match config.advertised_peer(peer_address) {
-        Some(address) => builder.advertise(address),
-        None => builder,
-    };
-    let builder = match tls {
-        Some(tls) => builder.tls(tls),
-        None => builder,
-    };
-    Ok(builder.start(Registry::new()).await?)
-}
-
-/// Stops the server if the node fails.
-fn stop_with_the_node(node: &Node<Registry>, stopping: &CancellationToken) {
-    let (node, stopping) = (node.clone(), stopping.clone());
-    tokio::spawn(boxed(async move {
-        tokio::select! {
-            () = stopping.cancelled() => {}
-            result = node.stopped() => {
-                let cause = result.err().unwrap_or(NodeError::Stopped);
-                tracing::error!(%cause, "the node has stopped, so the server stops");
-                stopping.cancel();
-            }
+    if members.is_empty() && config.joined_cluster().is_none() {
+        if advertised.is_none() {
+            tracing::warn!(listen = %peer_address, "other nodes cannot connect to this node: set advertise.peer");
         }
-    }));
+        members.push((id, advertised.clone().unwrap_or_else(|| peer_address.to_string())));
+    }
+    let mut builder = Node::builder(&config.node.data_dir)
+        .id(id)
+        .cluster_token(config.cluster.token.clone())
+        .peers(members)
+        .config(config.node_config());
+    if let Some(address) = config.advertised_api(api_address) {
+        builder = builder.api_address(address);
+    }
+    if let Some(cluster) = config.joined_cluster() {
+        builder = builder.join(cluster);
+    }
+    if let Some(address) = advertised {
+        builder = builder.advertise(address);
+    }
+    if let Some(tls) = tls {
+        builder = builder.tls(tls);
+    }
+    builder
 }
 
-fn bound(
-    given: Option<TcpListener>,
+fn spawn_background_tasks(service: &Service, config: &ServerConfig, tls: Option<&Tls>) {
+    tokio::spawn(export_proposal_traces(service.node.traces()));
+    let webhooks = WebhookSender::new(
+        Arc::clone(&service.feed),
+        Arc::clone(&service.telemetry.webhooks),
+        &config.webhooks,
+    );
+    service.spawn(webhooks.run());
+    if let Some(seed) = &config.cluster.join {
+        service.spawn(discovery::run(service.node.clone(), seed.clone(), tls.cloned()));
+    }
+    if tls.is_some() {
+        let handle = service.clone();
+        service.spawn(async move { handle.auth.warn_if_unrestricted().await });
+    }
+    let handle = service.clone();
+    service.spawn(async move {
+        if let Err(cause) = handle.node.stopped().await {
+            tracing::error!(%cause, "the node has failed, so the server is stopping");
+        }
+        handle.stopping.cancel();
+    });
+}
+
+fn bind<T>(
+    bound: Option<TcpListener>,
     side: &'static str,
     address: &str,
     setting: &'static str,
-) -> Result<(TcpListener, SocketAddr), StartError> {
+    convert: fn(TcpListener) -> io::Result<T>,
+) -> Result<(T, SocketAddr), StartError> {
     let listen = || {
-        let listener = match given {
-            Some(listener) => listener,
-            None => quorate::bind_listener(address)?,
-        };
-        // Ask for the largest listen backlog; the kernel caps the value. With the default of 128, further clients that connect at the same moment
-        // would wait a second for a TCP retransmission.
+        let listener = bound.map_or_else(|| quorate::bind_listener(address), Ok)?;
+        // The kernel caps this. With the default backlog of 128, a burst of clients would have to wait a
+        // second for a TCP retransmission.
         socket2::SockRef::from(&listener).listen(i32::MAX)?;
         listener.set_nonblocking(true)?;
-        let bound = listener.local_addr()?;
-        Ok((listener, bound))
+        let local_address = listener.local_addr()?;
+        Ok((convert(listener)?, local_address))
     };
     listen().map_err(|source| StartError::Listen { side, address: address.to_owned(), setting, source })
 }
 
-fn listen_help(error: &io::Error, setting: &str) -> String {
+#[expect(clippy::wildcard_enum_match_arm, reason = "`ErrorKind` is non-exhaustive")]
+fn listen_hint(error: &io::Error, setting: &str) -> String {
+    let cause = match error.kind() {
+        io::ErrorKind::AddrInUse => "the port is in use, perhaps by another node".to_owned(),
+        io::ErrorKind::AddrNotAvailable => "this host has no such address".to_owned(),
+        io::ErrorKind::PermissionDenied => "permission denied (ports below 1024 are privileged)".to_owned(),
+        _ => error.to_string(),
+    };
     let variable = setting.to_ascii_uppercase().replace('.', "__");
-    let choose = format!("choose another address with {setting} (QUORATE_{variable})");
-    let kind = error.kind();
-    if kind == io::ErrorKind::AddrInUse {
-        format!("another program uses this port, perhaps another node; stop it, or {choose}")
-    } else if kind == io::ErrorKind::AddrNotAvailable {
-        format!("this machine has no such address; {choose}")
-    } else if kind == io::ErrorKind::PermissionDenied {
-        format!("no permission (ports below 1024 need special rights); {choose}")
-    } else {
-        format!("{error}; {choose}")
-    }
+    format!("{cause}; choose another address with {setting} (QUORATE_{variable})")
 }
 
 #[cfg(test)]
@@ -305,12 +306,12 @@ mod tests {
     use std::net::TcpStream;
     use std::time::Duration;
 
-    /// Regression test: the listen backlog was 128. If more clients connected at once, they had to wait for a TCP retransmission.
+    /// Regression test: the listen backlog was 128.
     #[test]
     #[ignore = "needs a kernel that allows a listen backlog of 300 (net.core.somaxconn)"]
     fn many_connections_can_wait_to_be_accepted() {
-        let (_listener, address) = super::bound(None, "clients", "127.0.0.1:0", "listen.api").unwrap();
+        let (_listener, address) = super::bind(None, "clients", "127.0.0.1:0", "listen.api", Ok).unwrap();
         let connect = |_| TcpStream::connect_timeout(&address, Duration::from_secs(10));
-        (0..300).map(connect).collect::<Result<Vec<_>, _>>().expect("the queue holds all connections");
+        (0..300).map(connect).collect::<Result<Vec<_>, _>>().expect("the backlog holds all connections");
     }
 }

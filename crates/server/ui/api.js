@@ -53,8 +53,8 @@ async function send(path, request) {
   const value = JSON.parse(text, exact);
   if (answer.status === 401) throw Object.assign(new Refused(value.detail), { applied: value.applied });
   if (!type.includes("problem")) return value;
-  // Hide an error's hint if it suggests a GET request. Such a hint is meant for API clients, not for users of this page.
-  const hint = value.hint.includes("`GET ") ? "" : ` ${value.hint}`;
+  // A hint with a code refers to HTTP routes, which mean nothing to users of this page.
+  const hint = value.hint_code ? "" : ` ${value.hint}`;
   throw Object.assign(new (PASSING.includes(value.code) ? Missing : Error)(`${value.detail}.${hint}`), { applied: value.applied });
 }
 
@@ -120,9 +120,11 @@ async function read(body, position, take, most, alive, ended) {
         const field = (name) => lines.split("\n").find((line) => line.startsWith(name))?.slice(name.length);
         position = field("id: ") ?? position;
         const event = JSON.parse(field("data: ") ?? "null", exact);
-        if (event?.position) take(event);
-        else if (event) ended(event.detail);
-        if (event?.position && --most <= 0) return void reader.cancel();
+        const name = field("event: ");
+        if (name === "end") ended(event.detail);
+        if (name !== undefined || !event) continue;
+        take(event);
+        if (--most <= 0) return void reader.cancel();
       }
     }
   } catch {

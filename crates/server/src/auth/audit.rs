@@ -1,54 +1,66 @@
-//! The audit log (log target `audit`). It records denied requests, and requests that need the `definer` or `operator` role. This module records each
-//! request at most once. Some handlers, such as that of a forced deletion, write a line of their own.
+//! The audit log (log target `audit`): denied requests, and requests that need the `definer` or
+//! `operator` role.
 //!
-//! A client without rights can send any number of requests, so the number of lines is limited. Denied and allowed requests have separate limits, so
-//! that a flood of denials does not hide a change.
+//! Anyone can send any number of requests, so the log is rate-limited. Denied and allowed requests
+//! have separate limits, so that a flood of denials cannot hide a change.
 
 use std::sync::{Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
-/// Writes the audit log.
+const WINDOW: Duration = Duration::from_secs(1);
+const MAX_LINES_PER_WINDOW: u32 = 20;
+/// Text that the client chose is truncated to this many characters.
+const MAX_FIELD_CHARS: usize = 300;
+
 #[derive(Debug, Default)]
-pub(crate) struct Audit {
-    denied: Limit,
-    allowed: Limit,
+pub(crate) struct AuditLog {
+    denied: RateLimit,
+    allowed: RateLimit,
 }
 
-/// A rate limiter that counts the audit lines of the current second.
+pub(crate) struct AuditEntry<'a> {
+    /// `None` if authentication failed.
+    pub(crate) principal: Option<&'a str>,
+    pub(crate) method: &'a str,
+    pub(crate) path: &'a str,
+    /// The machine, principal, webhook or node concerned. The path of a gRPC call does not name it.
+    pub(crate) resource: Option<&'a str>,
+    pub(crate) allowed: bool,
+}
+
+impl AuditLog {
+    pub(crate) fn record(&self, entry: &AuditEntry<'_>) {
+        let &AuditEntry { principal, method, path, resource, allowed } = entry;
+        let limit = if allowed { &self.allowed } else { &self.denied };
+        let Some(omitted) = limit.admit(Instant::now()) else { return };
+        if omitted > 0 {
+            tracing::warn!(target: "audit", omitted, allowed, "audit lines were dropped by the rate limit");
+        }
+        let truncate = |text: &str| format!("{text:.MAX_FIELD_CHARS$}");
+        let (principal, path, resource) =
+            (principal.unwrap_or("unknown"), truncate(path), resource.map(truncate));
+        tracing::info!(target: "audit", principal, method, path, allowed, resource, "access");
+    }
+}
+
 #[derive(Debug, Default)]
-struct Limit(Mutex<Window>);
+struct RateLimit(Mutex<Window>);
 
 #[derive(Debug, Default)]
 struct Window {
-    began: Option<Instant>,
+    start: Option<Instant>,
     written: u32,
     omitted: u64,
 }
 
-impl Audit {
-    /// Writes one line to the audit log about an allowed or denied request, unless the log's rate limit is reached. `principal` is the caller's name,
-    /// or `None` if the caller is unknown.
-    pub(crate) fn note(&self, principal: Option<&str>, method: &str, path: &str, allowed: bool) {
-        let limit = if allowed { &self.allowed } else { &self.denied };
-        let Some(omitted) = limit.admit(Instant::now()) else { return };
-        let principal = principal.unwrap_or("unknown");
-        let path = path.get(..MAX_PATH_BYTES).unwrap_or(path);
-        if omitted > 0 {
-            tracing::warn!(target: "audit", omitted, allowed, "too many lines in a second: some were omitted");
-        }
-        tracing::info!(target: "audit", principal, method, path, allowed, "access");
-    }
-}
-
-impl Limit {
-    /// Whether another line may be written. If so, returns how many lines were omitted since the last one.
+impl RateLimit {
+    /// If another line may be written, returns how many were omitted since the last one.
     fn admit(&self, now: Instant) -> Option<u64> {
-        // A poisoned lock is safe to use: every update is a single step, so a panic cannot leave the data inconsistent.
         let mut window = self.0.lock().unwrap_or_else(PoisonError::into_inner);
-        if window.began.is_none_or(|began| now.duration_since(began) >= SECOND) {
-            (window.began, window.written) = (Some(now), 0);
+        if window.start.is_none_or(|start| now.duration_since(start) >= WINDOW) {
+            (window.start, window.written) = (Some(now), 0);
         }
-        if window.written == MAX_LINES {
+        if window.written == MAX_LINES_PER_WINDOW {
             window.omitted += 1;
             return None;
         }
@@ -57,23 +69,17 @@ impl Limit {
     }
 }
 
-const SECOND: Duration = Duration::from_secs(1);
-/// The maximum number of audit lines per second. Denied and allowed requests are counted separately.
-const MAX_LINES: u32 = 20;
-/// Request paths in the audit log are cut to this number of bytes. A path is ASCII.
-const MAX_PATH_BYTES: usize = 300;
-
 #[cfg(test)]
 mod tests {
     use std::time::Instant;
 
-    use super::{Limit, MAX_LINES, SECOND};
+    use super::{MAX_LINES_PER_WINDOW, RateLimit, WINDOW};
 
     #[test]
-    fn a_flood_is_cut_off_and_the_next_second_says_how_much_is_missing() {
-        let (limit, now) = (Limit::default(), Instant::now());
-        let written = (0..MAX_LINES + 5).filter(|_| limit.admit(now) == Some(0)).count();
-        assert_eq!(written, MAX_LINES as usize);
-        assert_eq!((limit.admit(now + SECOND), limit.admit(now + SECOND)), (Some(5), Some(0)));
+    fn a_flood_is_cut_off_and_the_next_window_reports_the_omitted_lines() {
+        let (limit, now) = (RateLimit::default(), Instant::now());
+        let written = (0..MAX_LINES_PER_WINDOW + 5).filter(|_| limit.admit(now) == Some(0)).count();
+        assert_eq!(written, MAX_LINES_PER_WINDOW as usize);
+        assert_eq!((limit.admit(now + WINDOW), limit.admit(now + WINDOW)), (Some(5), Some(0)));
     }
 }

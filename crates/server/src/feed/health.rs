@@ -11,22 +11,44 @@ use prometheus_client::metrics::MetricType;
 use prometheus_client::metrics::counter::ConstCounter;
 use prometheus_client::metrics::gauge::ConstGauge;
 use quorate_api::cluster::FailingWebhook;
+use quorate_api::feed::Position;
 use quorate_api::webhooks::{WebhookState, WebhookStatus};
+use quorate_machine::{Registry, Webhook};
 
-use crate::app::App;
-use crate::webhooks;
+use super::Feed;
 
-/// The webhooks in this node's state. Needs no leader. `None` if the node does not answer within `timeout`.
-pub(crate) async fn read(app: &App, timeout: Duration) -> Option<Vec<WebhookStatus>> {
-    let read = async {
-        let word = app.feed_word().await;
-        Some(webhooks::statuses(app, app.node.read_stale(webhooks::progress).await.ok()?.value, word))
+impl Feed {
+    /// The webhooks in this node's state. Needs no leader. `None` if the node does not respond in time.
+    pub(crate) async fn webhooks(&self, timeout: Duration) -> Option<Vec<WebhookStatus>> {
+        let read = async {
+            let feed_id = self.id().await;
+            self.node.read_stale(move |registry| webhook_statuses(registry, feed_id)).await
+        };
+        Some(tokio::time::timeout(timeout, read).await.ok()?.ok()?.value)
+    }
+}
+
+pub(crate) fn webhook_statuses(registry: &Registry, feed_id: u32) -> Vec<WebhookStatus> {
+    let start = registry.feed_start().unwrap_or_default();
+    let status = |(name, webhook): (&str, &Webhook)| WebhookStatus {
+        name: name.to_owned(),
+        url: webhook.url.clone(),
+        filter: webhook.filter.clone(),
+        state: match webhook.is_paused {
+            true => WebhookState::Paused,
+            false if webhook.cluster != feed_id => WebhookState::Restored,
+            false if webhook.place < start => WebhookState::Compacted,
+            false => WebhookState::Active,
+        },
+        position: Position { cluster: feed_id, place: webhook.place },
+        lag: registry.feed_len_after(webhook.place),
+        error: webhook.error.clone(),
     };
-    tokio::time::timeout(timeout, read).await.ok()?
+    registry.webhooks().iter().map(status).collect()
 }
 
 /// The webhooks that should get events and do not.
-pub(crate) fn failing(webhooks: Vec<WebhookStatus>) -> Vec<FailingWebhook> {
+pub(crate) fn failing_webhooks(webhooks: Vec<WebhookStatus>) -> Vec<FailingWebhook> {
     let failing = webhooks.into_iter().filter(is_failing);
     failing.map(|WebhookStatus { name, state, lag, .. }| FailingWebhook { name, state, lag }).collect()
 }

@@ -1,4 +1,4 @@
-//! The hub: one task that reads the new events of the feed and gives them to all readers of this node. The readers are in `feed.rs`.
+//! One task that reads new events and fans them out to all readers of this node.
 
 use std::collections::HashMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -10,164 +10,151 @@ use quorate_machine::{FeedEvent, FeedPage, Registry};
 use tokio::sync::{Notify, mpsc};
 use tokio::time::Instant;
 
-/// Distributes new events of the feed to the readers on this node.
+/// The maximum number of events in one read.
+pub(super) const PAGE_LEN: usize = 1_000;
+/// The pause between two reads, so that events are read in batches.
+pub(super) const BATCH_DELAY: Duration = Duration::from_millis(2);
+/// A reader with more queued events is unsubscribed and has to catch up.
+const MAX_QUEUE_LEN: usize = 256;
+/// How often the subscriptions of dropped readers are removed.
+const CLEANUP_INTERVAL: Duration = Duration::from_secs(1);
+
 #[derive(Debug, Default)]
-pub(crate) struct Hub {
-    readers: Mutex<Readers>,
-    /// Wakes the task that distributes the feed's events when a new reader subscribes.
-    joined: Notify,
+pub(super) struct Hub {
+    subscribers: Mutex<Subscribers>,
+    subscribed: Notify,
 }
 
 #[derive(Debug, Default)]
-struct Readers {
-    /// Whether the task that distributes the feed's events is running. The task ends when the feed has no readers.
+struct Subscribers {
+    /// Whether the task is running. It ends when no subscriber is left.
     is_running: bool,
-    /// All events up to this position in the change feed have been distributed to the readers.
+    /// All events up to here have been distributed.
     through: Place,
-    /// The feed subscriptions that watch a single instance, by machine name and instance id.
-    of_instances: HashMap<(String, String), Vec<Subscription>>,
-    others: Vec<Subscription>,
+    /// Those that watch a single instance, by machine and id.
+    by_instance: HashMap<(String, String), Vec<Subscriber>>,
+    others: Vec<Subscriber>,
 }
 
 #[derive(Debug)]
-struct Subscription {
+struct Subscriber {
     filter: EventFilter,
-    /// Whether `News::Joined` was sent to the reader.
-    is_told: bool,
-    news: mpsc::Sender<News>,
+    /// Whether [`Notification::Subscribed`] has been sent.
+    is_confirmed: bool,
+    sender: mpsc::Sender<Notification>,
 }
 
 #[derive(Debug)]
-pub(crate) enum News {
-    /// The subscription is active: the reader gets all matching events from now on.
-    Joined,
+pub(super) enum Notification {
+    /// From now on, the reader gets every matching event.
+    Subscribed,
     Event(FeedEvent),
 }
 
 impl Hub {
-    fn readers(&self) -> MutexGuard<'_, Readers> {
-        // A poisoned lock is safe to use: every update is a single step, so a panic cannot leave the data inconsistent.
-        self.readers.lock().unwrap_or_else(PoisonError::into_inner)
+    /// The place up to which all events have been distributed.
+    pub(super) fn through(&self) -> Place {
+        self.subscribers().through
     }
 
-    /// Returns the feed position up to which the hub has distributed all events to its subscribers.
-    pub(crate) fn through(&self) -> Place {
-        self.readers().through
-    }
-
-    pub(crate) fn subscribe(
+    pub(super) fn subscribe(
         self: &Arc<Self>,
         node: &Node<Registry>,
         filter: &EventFilter,
-    ) -> mpsc::Receiver<News> {
-        let (news, received) = mpsc::channel(MAX_NEWS_LEN);
-        let subscription = Subscription { filter: filter.clone(), is_told: false, news };
-        let mut readers = self.readers();
+    ) -> mpsc::Receiver<Notification> {
+        let (sender, receiver) = mpsc::channel(MAX_QUEUE_LEN);
+        let subscriber = Subscriber { filter: filter.clone(), is_confirmed: false, sender };
+        let mut subscribers = self.subscribers();
         match (&filter.machine, &filter.id) {
             (Some(machine), Some(id)) => {
-                let place = readers.of_instances.entry((machine.clone(), id.clone()));
-                place.or_default().push(subscription);
+                subscribers.by_instance.entry((machine.clone(), id.clone())).or_default().push(subscriber)
             }
-            _ => readers.others.push(subscription),
+            _ => subscribers.others.push(subscriber),
         }
-        if !std::mem::replace(&mut readers.is_running, true) {
-            tokio::spawn(crate::task::boxed(run(Arc::clone(self), node.clone())));
+        if !std::mem::replace(&mut subscribers.is_running, true) {
+            tokio::spawn(run(Arc::clone(self), node.clone()));
         }
-        self.joined.notify_one();
-        received
+        self.subscribed.notify_one();
+        receiver
+    }
+
+    fn subscribers(&self) -> MutexGuard<'_, Subscribers> {
+        self.subscribers.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
-impl Readers {
-    /// Sends each event of a page to the readers whose filter matches it. Returns false if no reader is left.
-    fn give(&mut self, page: &FeedPage) -> bool {
-        let tell = |subscription: &mut Subscription| {
-            subscription.is_told = subscription.is_told || subscription.news.try_send(News::Joined).is_ok();
-        };
-        self.of_instances.values_mut().flatten().filter(|one| !one.is_told).for_each(tell);
-        self.others.iter_mut().filter(|one| !one.is_told).for_each(tell);
+impl Subscribers {
+    fn distribute(&mut self, page: &FeedPage) {
+        for subscriber in self.by_instance.values_mut().flatten().chain(&mut self.others) {
+            subscriber.is_confirmed =
+                subscriber.is_confirmed || subscriber.sender.try_send(Notification::Subscribed).is_ok();
+        }
         for event in &page.events {
-            // A reader whose queue is full is unsubscribed. It then catches up by reading from the state machine.
-            let keep = |one: &mut Subscription| {
-                !event.matches(&one.filter) || one.news.try_send(News::Event(event.clone())).is_ok()
+            let keep = |subscriber: &Subscriber| {
+                !event.matches(&subscriber.filter)
+                    || subscriber.sender.try_send(Notification::Event(event.clone())).is_ok()
             };
-            if !self.of_instances.is_empty() {
-                let place = (event.machine.to_string(), event.id.to_string());
-                if let Some(readers) = self.of_instances.get_mut(&place) {
-                    readers.retain_mut(keep);
-                }
+            if !self.by_instance.is_empty()
+                && let Some(subscribers) =
+                    self.by_instance.get_mut(&(event.machine.to_string(), event.id.to_string()))
+            {
+                subscribers.retain(keep);
             }
-            self.others.retain_mut(keep);
+            self.others.retain(keep);
         }
         self.through = page.through;
-        !self.of_instances.is_empty() || !self.others.is_empty()
     }
 
-    /// Removes readers that have closed their channel.
-    fn clean(&mut self) {
-        let is_there = |one: &mut Subscription| !one.news.is_closed();
-        self.of_instances.retain(|_, readers| {
-            readers.retain_mut(is_there);
-            !readers.is_empty()
+    fn remove_closed(&mut self) {
+        let is_open = |subscriber: &Subscriber| !subscriber.sender.is_closed();
+        self.by_instance.retain(|_, subscribers| {
+            subscribers.retain(is_open);
+            !subscribers.is_empty()
         });
-        self.others.retain_mut(is_there);
+        self.others.retain(is_open);
     }
 }
 
-/// The task that reads new events from the change feed and distributes them to the subscribed readers. It ends when no reader is left.
 async fn run(hub: Arc<Hub>, node: Node<Registry>) {
-    let everything = Arc::new(EventFilter::default());
-    let (mut after, mut cleaned) = (None, Instant::now());
+    let (mut after, mut last_cleanup) = (None, Instant::now());
     loop {
         let seen = node.inspect(|status| status.applied_index);
-        let (filter, from) = (Arc::clone(&everything), after);
-        let read = move |registry: &Registry| {
-            let from = from.or(registry.feed_end())?;
-            // If the feed has evicted events before the hub read them, skip to the end of the feed. The code below then unsubscribes all readers. An
-            // unsubscribed reader reads from the state machine instead, and detects the gap there.
-            let page = registry.feed_after(from, &filter, PAGE_LEN);
+        let read = node.read_stale(move |registry| {
             let end = registry.feed_end()?;
+            let from = after.unwrap_or(end);
+            let page = registry.feed_after(from, &EventFilter::default(), PAGE_LEN);
             Some((from, page.unwrap_or(FeedPage { events: Vec::new(), through: end })))
-        };
-        let found = node.read_stale(read).await.map(|found| found.value);
-        let Ok(Some((from, page))) = found else {
-            // The node is stopping, or the change feed has not started. Unsubscribe all readers and end the task.
-            *hub.readers() = Readers::default();
+        });
+        let Ok(Some((from, page))) = read.await.map(|read| read.value) else {
+            // The node is stopping or overloaded, or the feed has not started.
+            *hub.subscribers() = Subscribers::default();
             return;
         };
         {
-            let mut readers = hub.readers();
+            let mut subscribers = hub.subscribers();
+            // Events were evicted before the hub read them. The readers detect the gap when they
+            // catch up from the state machine.
             if page.events.is_empty() && from < page.through {
-                *readers = Readers { is_running: true, ..Readers::default() };
+                *subscribers = Subscribers::default();
             }
-            if cleaned.elapsed() > CLEAN_INTERVAL {
-                readers.clean();
-                cleaned = Instant::now();
+            if last_cleanup.elapsed() > CLEANUP_INTERVAL {
+                subscribers.remove_closed();
+                last_cleanup = Instant::now();
             }
-            if !readers.give(&page) {
-                readers.is_running = false;
+            subscribers.distribute(&page);
+            subscribers.is_running = !subscribers.by_instance.is_empty() || !subscribers.others.is_empty();
+            if !subscribers.is_running {
                 return;
             }
         }
         after = Some(page.through);
-        if page.events.len() == PAGE_LEN {
-            continue;
-        }
-        // Events that come shortly after each other are read together.
-        tokio::time::sleep(GATHER_TIME).await;
-        tokio::select! {
-            _ = node.wait(|status| status.applied_index > seen) => {}
-            () = hub.joined.notified() => {}
-            () = tokio::time::sleep(CLEAN_INTERVAL) => {}
+        if page.events.len() < PAGE_LEN {
+            tokio::time::sleep(BATCH_DELAY).await;
+            tokio::select! {
+                _ = node.wait(|status| status.applied_index > seen) => {}
+                () = hub.subscribed.notified() => {}
+                () = tokio::time::sleep(CLEANUP_INTERVAL) => {}
+            }
         }
     }
 }
-
-/// The maximum number of feed events that can wait in the queue of one reader.
-const MAX_NEWS_LEN: usize = 256;
-/// The maximum number of events that one read returns.
-pub(crate) const PAGE_LEN: usize = 1_000;
-/// The pause between two reads of the feed, so that events are read in batches.
-pub(crate) const GATHER_TIME: Duration = Duration::from_millis(2);
-/// The interval at which disconnected readers of the change feed are unsubscribed.
-pub(crate) const CLEAN_INTERVAL: Duration = Duration::from_secs(1);

@@ -1,9 +1,9 @@
-//! Counts the memory that clients use: the received part of requests, and answers that were not read yet.
+//! The memory and the open requests of one connection.
 //!
-//! Each connection has a few KiB of its own, so that a small request always has memory. Further memory comes from the client's share of a
-//! [`Quota`]. A connection must also leave as much free as it holds itself, so that it cannot starve the other connections of its client.
-//!
-//! The server closes a connection if it is idle, or if its client does not read an answer in time.
+//! Received request bytes and unread response bytes count against a budget. Each connection has a few
+//! KiB of private memory, so a small request always succeeds. Anything more comes from the client's share
+//! of a [`Quota`], and a connection must leave as much free as it holds, so that it cannot starve the
+//! other connections of its client.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -12,13 +12,11 @@ use std::time::{Duration, Instant};
 use bytes::Bytes;
 use quorate_tls::PeerCertificate;
 
-use crate::quota::{ClientId, Permit, Quota};
+use super::quota::{ClientId, Permit, Quota};
 
-/// One connection of a client.
 #[derive(Debug)]
 pub(crate) struct Connection {
     budget: Arc<Quota>,
-    /// Whether the client must authenticate, and the certificate that it presented, if any.
     pub(crate) access: Access,
     state: Mutex<State>,
 }
@@ -26,26 +24,25 @@ pub(crate) struct Connection {
 /// Whether the client of a connection must authenticate.
 #[derive(Clone, Debug)]
 pub(crate) enum Access {
-    /// The server has no certificates: all clients may do everything.
+    /// The server has no certificates, so every client may do everything.
     Open,
-    /// A client needs a valid certificate or a token, except on public routes such as the health checks `/livez` and `/readyz`.
-    ByCertificate(Option<PeerCertificate>),
+    /// Requests need this certificate or a token, except on public routes.
+    Authenticated(Option<PeerCertificate>),
 }
 
-/// The state of a connection.
 #[derive(Debug)]
 struct State {
     /// The client that last authenticated on this connection.
     client: ClientId,
-    /// The reserved part of the connection's own memory. Invariant: at most `OWN_BYTES`.
-    own: usize,
-    /// The bytes that this connection holds of the shared budget.
+    /// The private memory in use. At most `PRIVATE_BYTES`.
+    private: usize,
+    /// The memory in use from the shared budget.
     shared: usize,
-    /// The number for the next exchange (a request with its answer).
+    /// The number of the next exchange.
     next: u64,
-    /// Maps each unfinished request (by its number) to the response data that the client has yet to read. `None`: nothing to read yet.
+    /// The open exchanges by number, with the response data that the client has yet to read.
     open: BTreeMap<u64, Option<Unread>>,
-    /// The time at which the last request on the connection ended.
+    /// When the last exchange ended.
     idle_since: Instant,
     /// The requests in progress that arrived before the client had authenticated.
     unauthenticated: usize,
@@ -69,7 +66,7 @@ impl Drop for Unauthenticated {
 
 /// The connection has more concurrent requests than a client without credentials may have.
 #[derive(Debug)]
-pub(crate) struct Flood;
+pub(crate) struct TooManyStreams;
 
 /// Response data that waits for the client.
 #[derive(Copy, Clone, Debug)]
@@ -79,38 +76,35 @@ struct Unread {
     is_stream: bool,
 }
 
-/// A reservation in the memory budget of a connection. It is released on drop.
+/// Memory in the budget of a connection. It is released on drop.
 #[derive(Debug)]
-pub(crate) struct Held {
+pub(crate) struct Reservation {
     connection: Arc<Connection>,
-    own: usize,
+    private: usize,
     shared: Option<Permit>,
 }
 
-/// Tracks one open HTTP request and its reserved memory. A request is open from the arrival of its headers until its answer is written.
+/// An open request, or one chunk of a streamed response. It lasts until its data is written.
 #[derive(Debug)]
 pub(crate) struct Exchange {
-    held: Held,
+    reservation: Reservation,
     number: u64,
 }
 
-/// Whether a connection is in use, idle, or stalled.
 #[derive(Copy, Clone, PartialEq, Eq, Debug)]
-pub(crate) enum Condition {
-    /// The connection has an open request, or had one recently.
-    Used,
-    /// The connection has had no request for a long time.
+pub(crate) enum Activity {
+    /// A request is open, or was recently.
+    Active,
     Idle,
-    /// The client does not read its answer.
-    Unread,
+    /// The client has not read a response in time.
+    Stalled,
 }
 
 impl Connection {
-    /// The state of a new connection.
     pub(crate) fn new(budget: Arc<Quota>, access: Access) -> Connection {
         let state = State {
             client: ClientId::Anonymous,
-            own: 0,
+            private: 0,
             shared: 0,
             next: 0,
             open: BTreeMap::new(),
@@ -135,7 +129,7 @@ impl Connection {
         self: &Arc<Self>,
         quota: &Arc<Quota>,
         bytes: impl FnOnce() -> usize,
-    ) -> Result<Option<Unauthenticated>, Flood> {
+    ) -> Result<Option<Unauthenticated>, TooManyStreams> {
         let mut state = self.state();
         if state.client != ClientId::Anonymous {
             return Ok(None);
@@ -146,7 +140,7 @@ impl Connection {
                 .get_or_insert_with(|| quota.permit(ClientId::Anonymous))
                 .grow(bytes(), 0)
         {
-            return Err(Flood);
+            return Err(TooManyStreams);
         }
         state.unauthenticated += 1;
         Ok(Some(Unauthenticated(Arc::clone(self))))
@@ -177,62 +171,59 @@ impl Connection {
                 .any(|data| data.is_stream && data.since.elapsed() >= grace)
     }
 
-    /// Creates a memory reservation for this connection's requests and answers. The reservation starts at 0 bytes.
-    pub(crate) fn hold(self: &Arc<Self>) -> Held {
-        Held { connection: Arc::clone(self), own: 0, shared: None }
+    /// Returns an empty reservation, which can grow.
+    pub(crate) fn reserve(self: &Arc<Self>) -> Reservation {
+        Reservation { connection: Arc::clone(self), private: 0, shared: None }
     }
 
-    /// Registers a new request as open until its answer is written.
     pub(crate) fn begin(self: &Arc<Self>) -> Exchange {
         let mut state = self.state();
         let number = state.next;
         state.next += 1;
         state.open.insert(number, None);
         drop(state);
-        Exchange { held: self.hold(), number }
+        Exchange { reservation: self.reserve(), number }
     }
 
-    /// Returns whether the connection is in use, idle or stalled. Idle: no request has been open for `max_idle`. Stalled: the client has not read an
-    /// answer in time.
-    pub(crate) fn condition(&self, max_idle: Duration) -> Condition {
+    /// The connection is idle if no request has been open for `max_idle`.
+    pub(crate) fn activity(&self, max_idle: Duration) -> Activity {
         let (state, now) = (self.state(), Instant::now());
         if state.open.values().flatten().any(|data| now.duration_since(data.since) >= data.timeout) {
-            Condition::Unread
+            Activity::Stalled
         } else if state.open.is_empty() && now.duration_since(state.idle_since) >= max_idle {
-            Condition::Idle
+            Activity::Idle
         } else {
-            Condition::Used
+            Activity::Active
         }
     }
 
     fn state(&self) -> MutexGuard<'_, State> {
-        // A poisoned lock is safe to use: every update is a single step, so a panic cannot leave the data inconsistent.
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
-impl Held {
+impl Reservation {
     /// Reserves `bytes` more bytes. Returns false if the memory budget does not allow it.
     #[must_use]
     pub(crate) fn grow(&mut self, bytes: usize) -> bool {
         let mut state = self.connection.state();
-        let own = bytes.min(OWN_BYTES - state.own);
-        if own < bytes {
+        let private = bytes.min(PRIVATE_BYTES - state.private);
+        if private < bytes {
             let permit =
                 self.shared.get_or_insert_with(|| self.connection.budget.permit(state.client.clone()));
-            if !permit.grow(bytes - own, state.shared) {
+            if !permit.grow(bytes - private, state.shared) {
                 return false;
             }
         }
-        state.own += own;
-        state.shared += bytes - own;
-        self.own += own;
+        state.private += private;
+        state.shared += bytes - private;
+        self.private += private;
         true
     }
 
     /// The size of the reservation.
     pub(crate) fn bytes(&self) -> usize {
-        self.own + self.shared.as_ref().map_or(0, Permit::amount)
+        self.private + self.shared.as_ref().map_or(0, Permit::amount)
     }
 
     /// Grows the reservation to at least `bytes` in total. Returns false if the memory budget does not allow it.
@@ -242,11 +233,11 @@ impl Held {
     }
 }
 
-impl Drop for Held {
+impl Drop for Reservation {
     fn drop(&mut self) {
         let mut state = self.connection.state();
-        state.own -= self.own;
-        state.shared -= self.bytes() - self.own;
+        state.private -= self.private;
+        state.shared -= self.bytes() - self.private;
     }
 }
 
@@ -254,40 +245,35 @@ impl Exchange {
     /// Reserves `bytes` more bytes. Returns false if the memory budget does not allow it.
     #[must_use]
     pub(crate) fn grow(&mut self, bytes: usize) -> bool {
-        self.held.grow(bytes)
+        self.reservation.grow(bytes)
     }
 
     pub(crate) fn connection(&self) -> &Arc<Connection> {
-        &self.held.connection
+        &self.reservation.connection
     }
 
-    /// Sets or removes the time limit for the client to read the next chunk of a streamed answer.
-    pub(crate) fn expect_reading(&self, timeout: Option<Duration>) {
-        self.set_unread(timeout.map(|timeout| Unread { since: Instant::now(), timeout, is_stream: true }));
-    }
-
-    /// Wraps the response body, so that the request counts as open until the body is written. `patience`: the client's time limit for each MiB.
-    pub(crate) fn answer(self, bytes: Bytes, patience: Duration) -> Bytes {
+    /// Keeps the exchange open until `bytes` have been written, and sets the deadline for that.
+    pub(crate) fn track_response(self, bytes: Bytes, timeout_per_mib: Duration) -> Bytes {
         let mebibytes = u32::try_from(bytes.len() >> 20).unwrap_or(u32::MAX).saturating_add(1);
-        let timeout = patience.saturating_mul(mebibytes);
+        let timeout = timeout_per_mib.saturating_mul(mebibytes);
         self.set_unread(Some(Unread { since: Instant::now(), timeout, is_stream: false }));
-        Bytes::from_owner(Answer { bytes, _exchange: self })
+        Bytes::from_owner(TrackedBytes { bytes, _exchange: self })
     }
 
-    /// Like [`Exchange::answer`], for one chunk of a stream.
-    pub(crate) fn chunk(self, bytes: Bytes, timeout: Duration) -> Bytes {
-        self.expect_reading(Some(timeout));
-        Bytes::from_owner(Answer { bytes, _exchange: self })
+    /// Like [`Exchange::track_response`], for one chunk of a stream.
+    pub(crate) fn track_chunk(self, bytes: Bytes, timeout: Duration) -> Bytes {
+        self.set_unread(Some(Unread { since: Instant::now(), timeout, is_stream: true }));
+        Bytes::from_owner(TrackedBytes { bytes, _exchange: self })
     }
 
     fn set_unread(&self, data: Option<Unread>) {
-        self.held.connection.state().open.insert(self.number, data);
+        self.reservation.connection.state().open.insert(self.number, data);
     }
 }
 
 impl Drop for Exchange {
     fn drop(&mut self) {
-        let mut state = self.held.connection.state();
+        let mut state = self.reservation.connection.state();
         state.open.remove(&self.number);
         if state.open.is_empty() {
             state.idle_since = Instant::now();
@@ -295,20 +281,20 @@ impl Drop for Exchange {
     }
 }
 
-/// The bytes of an answer. The HTTP library drops them after it has written them.
-struct Answer {
+/// Response data, which the HTTP library drops once it has written it.
+struct TrackedBytes {
     bytes: Bytes,
     _exchange: Exchange,
 }
 
-impl AsRef<[u8]> for Answer {
+impl AsRef<[u8]> for TrackedBytes {
     fn as_ref(&self) -> &[u8] {
         &self.bytes
     }
 }
 
 /// The memory that each connection always has: enough for a request with a small body.
-const OWN_BYTES: usize = 16 << 10;
+const PRIVATE_BYTES: usize = 16 << 10;
 
 #[cfg(test)]
 mod tests {
@@ -317,60 +303,63 @@ mod tests {
 
     use bytes::Bytes;
 
-    use super::{Access, ClientId, Condition, Connection, OWN_BYTES, Quota};
+    use super::{Access, Activity, ClientId, Connection, PRIVATE_BYTES, Quota};
 
     /// Regression test: a few connections used up the shared memory budget, so writes on all other connections failed (Q12).
     #[test]
-    fn whatever_others_hold_a_small_request_finds_room() {
+    fn a_small_request_gets_memory_whatever_others_hold() {
         let budget = Quota::new(1 << 20);
-        let new = || Arc::new(Connection::new(Arc::clone(&budget), Access::Open)).hold();
+        let new = || Arc::new(Connection::new(Arc::clone(&budget), Access::Open)).reserve();
         let mut greedy = Vec::new();
         for _ in 0..100 {
-            let mut held = new();
-            while held.grow(1_024) {}
-            greedy.push(held);
+            let mut reservation = new();
+            while reservation.grow(1_024) {}
+            greedy.push(reservation);
         }
         let third = (1 << 20) / 3;
-        assert!((third..third + 2 * OWN_BYTES).contains(&greedy[0].bytes()), "one gets a third: {greedy:?}");
+        assert!(
+            (third..third + 2 * PRIVATE_BYTES).contains(&greedy[0].bytes()),
+            "one gets a third: {greedy:?}"
+        );
         let mut small = new();
-        assert!(small.grow(OWN_BYTES) && !small.grow(1 << 20));
+        assert!(small.grow(PRIVATE_BYTES) && !small.grow(1 << 20));
         drop((greedy, small));
-        assert!(new().grow(1 << 20), "everything was given back");
+        assert!(new().grow(1 << 20), "everything was released");
     }
 
     #[test]
-    fn all_that_a_connection_holds_is_given_back_in_any_order() {
+    fn reservations_can_be_released_in_any_order() {
         let budget = Quota::new(1 << 20);
         let connection = Arc::new(Connection::new(Arc::clone(&budget), Access::Open));
         for reversed in [false, true] {
-            let mut held = [OWN_BYTES + 4_000, 3_000, 20].map(|bytes| {
-                let mut held = connection.hold();
-                assert!(held.grow(bytes));
-                held
+            let mut reservation = [PRIVATE_BYTES + 4_000, 3_000, 20].map(|bytes| {
+                let mut reservation = connection.reserve();
+                assert!(reservation.grow(bytes));
+                reservation
             });
             if reversed {
-                held.reverse();
+                reservation.reverse();
             }
             let is_free = |bytes| budget.acquire(ClientId::Principal("other".into()), bytes).is_some();
             assert!(is_free((1 << 20) - 7_020) && !is_free((1 << 20) - 7_019));
-            held.into_iter().for_each(drop);
+            reservation.into_iter().for_each(drop);
             assert!(is_free(1 << 20));
         }
     }
 
     #[test]
-    fn a_connection_is_used_until_its_answers_are_written_out() {
+    fn a_connection_is_active_until_its_responses_are_written() {
         let connection = Arc::new(Connection::new(Quota::new(1 << 20), Access::Open));
-        assert_eq!(connection.condition(Duration::ZERO), Condition::Idle);
+        assert_eq!(connection.activity(Duration::ZERO), Activity::Idle);
         let exchange = connection.begin();
-        assert_eq!(connection.condition(Duration::ZERO), Condition::Used);
-        let answer = exchange.answer(Bytes::from_static(b"answer"), Duration::from_secs(3_600));
-        assert_eq!(connection.condition(Duration::ZERO), Condition::Used);
-        drop(answer);
-        assert_eq!(connection.condition(Duration::ZERO), Condition::Idle);
-        let unread = connection.begin().answer(Bytes::new(), Duration::ZERO);
-        assert_eq!(connection.condition(Duration::ZERO), Condition::Unread);
+        assert_eq!(connection.activity(Duration::ZERO), Activity::Active);
+        let response = exchange.track_response(Bytes::from_static(b"response"), Duration::from_secs(3_600));
+        assert_eq!(connection.activity(Duration::ZERO), Activity::Active);
+        drop(response);
+        assert_eq!(connection.activity(Duration::ZERO), Activity::Idle);
+        let unread = connection.begin().track_response(Bytes::new(), Duration::ZERO);
+        assert_eq!(connection.activity(Duration::ZERO), Activity::Stalled);
         drop(unread);
-        assert_eq!(connection.condition(Duration::ZERO), Condition::Idle);
+        assert_eq!(connection.activity(Duration::ZERO), Activity::Idle);
     }
 }

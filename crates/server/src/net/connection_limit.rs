@@ -1,4 +1,4 @@
-//! Limits the number of client connections, and decides which one makes room when the limit is reached.
+//! Limits the number of client connections, and chooses which one to evict at the limit.
 //!
 //! A node stops if it cannot open its next log segment, so clients must never use up the file descriptors of the process.
 
@@ -10,8 +10,9 @@ use std::time::Instant;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio_util::sync::CancellationToken;
 
-use crate::connection::Connection;
-use crate::quota::ClientId;
+use super::connection::Connection;
+use super::quota::ClientId;
+use crate::config::ConfigError;
 
 /// The open client connections.
 #[derive(Debug)]
@@ -28,7 +29,7 @@ pub(crate) struct Occupant {
     pub(crate) source: ClientId,
     /// Set after the TLS handshake.
     pub(crate) connection: OnceLock<Arc<Connection>>,
-    /// Cancelled when the connection must close to make room.
+    /// Cancelled when the connection is evicted.
     pub(crate) evicted: CancellationToken,
 }
 
@@ -53,11 +54,11 @@ impl ConnectionLimit {
     /// Admits the `number`th connection, which comes from `address`. At the limit, evicts another connection and waits until it is closed. Returns
     /// `None` if none may be evicted.
     pub(crate) async fn admit(self: &Arc<Self>, number: u64, address: IpAddr) -> Option<Slot> {
-        let source = ClientId::at(address);
+        let source = ClientId::from_address(address);
         let permit = match Arc::clone(&self.permits).try_acquire_owned() {
             Ok(permit) => permit,
             Err(_) => {
-                self.make_room(&source)?;
+                self.evict_for(&source)?;
                 Arc::clone(&self.permits).acquire_owned().await.ok()?
             }
         };
@@ -67,7 +68,7 @@ impl ConnectionLimit {
         Some(Slot { limit: Arc::clone(self), number, occupant, _permit: permit })
     }
 
-    fn make_room(&self, newcomer: &ClientId) -> Option<()> {
+    fn evict_for(&self, newcomer: &ClientId) -> Option<()> {
         let open = self.open();
         if open.len() < self.capacity {
             // A connection has just closed, and is about to release its permit.
@@ -124,19 +125,20 @@ fn choose_victim(
 }
 
 /// Raises the soft limit on open files to the hard limit. Returns how many client connections fit beside the reserve, at most `wanted`.
-pub(crate) fn fit_to_open_files(wanted: usize) -> Result<usize, String> {
+pub(crate) fn connection_capacity(wanted: usize) -> Result<usize, ConfigError> {
     let limit = rlimit::increase_nofile_limit(u64::MAX).or_else(|error| {
         tracing::warn!(%error, "cannot raise the limit on open files");
         rlimit::Resource::NOFILE.get_soft()
     });
-    let limit = limit.map_err(|error| format!("cannot read the limit on open files: {error}"))?;
+    let limit =
+        limit.map_err(|error| ConfigError::other(format!("cannot read the limit on open files: {error}")))?;
     let available = usize::try_from(limit).unwrap_or(usize::MAX).saturating_sub(RESERVED_FILES);
     let needed = RESERVED_FILES.saturating_add(wanted);
     if available == 0 {
-        return Err(format!(
-            "the limit on open files is {limit}, and a node reserves {RESERVED_FILES} for its log and peers; raise it to {needed} \
+        return Err(ConfigError::other(format!(
+            "the limit on open files is {limit}, but a node reserves {RESERVED_FILES} for its log and peers; raise it to {needed} \
              (`ulimit -n`, or LimitNOFILE with systemd)"
-        ));
+        )));
     }
     if available < wanted {
         tracing::warn!(
@@ -159,7 +161,7 @@ mod tests {
     use super::{ClientId, Group, choose_victim};
 
     fn at(host: u8) -> ClientId {
-        ClientId::at([10, 0, 0, host].into())
+        ClientId::from_address([10, 0, 0, host].into())
     }
 
     /// Groups of busy connections, by host.

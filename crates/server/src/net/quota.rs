@@ -1,10 +1,11 @@
-//! Fair shares of the resources that all clients of a server use: memory, open requests, pending proposals, and the turn for expensive work.
+//! Fair shares of the resources that all clients use: memory, open requests, pending proposals, and
+//! permits for expensive work.
 
 use std::collections::HashMap;
 use std::net::{IpAddr, Ipv6Addr};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
 
-use tokio::sync::{Mutex as AsyncMutex, OwnedMutexGuard};
+use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
 /// The unit among which resources are shared.
 #[derive(Clone, PartialEq, Eq, Hash, Debug)]
@@ -40,23 +41,25 @@ pub(crate) struct Permit {
     amount: usize,
 }
 
-/// A lock that goes round-robin to the clients that wait for it, however many requests each of them has queued.
-#[derive(Debug, Default)]
-pub(crate) struct FairLock {
-    shared: Arc<AsyncMutex<()>>,
-    /// Only the request that holds its client's mutex queues for `shared`.
-    queues: Mutex<HashMap<ClientId, Weak<AsyncMutex<()>>>>,
+/// A semaphore that serves waiting clients in turn, however many requests each of them has queued. One
+/// client gets at most half of the permits.
+#[derive(Debug)]
+pub(crate) struct FairSemaphore {
+    shared: Arc<Semaphore>,
+    permits_per_client: usize,
+    /// Only a request that holds one of its client's permits queues for `shared`.
+    by_client: Mutex<HashMap<ClientId, Weak<Semaphore>>>,
 }
 
-/// Holds a [`FairLock`] until the last clone is dropped.
-#[derive(Clone, Debug)]
-pub(crate) struct Turn {
-    _guards: Arc<[OwnedMutexGuard<()>; 2]>,
+/// A permit of a [`FairSemaphore`]. It is released on drop.
+#[derive(Debug)]
+pub(crate) struct FairPermit {
+    _permits: [OwnedSemaphorePermit; 2],
 }
 
 impl ClientId {
     /// The client at `address`. An IPv6 host usually controls a whole /64, so that counts as one address.
-    pub(crate) fn at(address: IpAddr) -> ClientId {
+    pub(crate) fn from_address(address: IpAddr) -> ClientId {
         ClientId::Address(match address.to_canonical() {
             IpAddr::V6(address) => Ipv6Addr::from_bits(address.to_bits() >> 64 << 64).into(),
             address @ IpAddr::V4(_) => address,
@@ -126,23 +129,29 @@ impl Drop for Permit {
     }
 }
 
-impl FairLock {
-    pub(crate) async fn lock(&self, client: ClientId) -> Turn {
-        let queue = {
-            let mut queues = self.queues.lock().unwrap_or_else(PoisonError::into_inner);
-            queues.retain(|_, queue| queue.strong_count() > 0);
-            let entry = queues.entry(client).or_default();
-            let queue = entry.upgrade().unwrap_or_default();
-            *entry = Arc::downgrade(&queue);
-            queue
+impl FairSemaphore {
+    pub(crate) fn new(permits: usize) -> Self {
+        let shared = Arc::new(Semaphore::new(permits));
+        FairSemaphore { shared, permits_per_client: permits.div_ceil(2), by_client: Mutex::default() }
+    }
+
+    pub(crate) async fn acquire(&self, client: ClientId) -> FairPermit {
+        let own = {
+            let mut by_client = self.by_client.lock().unwrap_or_else(PoisonError::into_inner);
+            by_client.retain(|_, semaphore| semaphore.strong_count() > 0);
+            let entry = by_client.entry(client).or_default();
+            let own = entry.upgrade().unwrap_or_else(|| Arc::new(Semaphore::new(self.permits_per_client)));
+            *entry = Arc::downgrade(&own);
+            own
         };
-        let own = queue.lock_owned().await;
-        Turn { _guards: Arc::new([Arc::clone(&self.shared).lock_owned().await, own]) }
+        let own = own.acquire_owned().await.expect("the semaphore is never closed");
+        let shared = Arc::clone(&self.shared).acquire_owned().await.expect("the semaphore is never closed");
+        FairPermit { _permits: [shared, own] }
     }
 }
 
-impl Turn {
-    /// Runs `work`, and then drops this clone.
+impl FairPermit {
+    /// Runs `work` and then releases the permit.
     pub(crate) fn run<T>(self, work: impl FnOnce() -> T) -> T {
         work()
     }
@@ -152,7 +161,7 @@ impl Turn {
 mod tests {
     use std::sync::Mutex;
 
-    use super::{ClientId, FairLock, Quota};
+    use super::{ClientId, FairSemaphore, Quota};
 
     fn client(name: &str) -> ClientId {
         ClientId::Principal(name.into())
@@ -171,7 +180,7 @@ mod tests {
 
     #[test]
     fn an_ipv6_network_is_one_client() {
-        let at = |address: &str| ClientId::at(address.parse().unwrap());
+        let at = |address: &str| ClientId::from_address(address.parse().unwrap());
         assert_eq!(at("2001:db8::1"), at("2001:db8::2"));
         assert_ne!(at("2001:db8::1"), at("2001:db8:0:1::1"));
         assert_eq!(at("::ffff:10.0.0.1"), at("10.0.0.1"));
@@ -180,9 +189,9 @@ mod tests {
 
     #[tokio::test]
     async fn a_long_queue_of_one_client_delays_another_by_one_turn() {
-        let (lock, order) = (FairLock::default(), Mutex::new(Vec::new()));
+        let (semaphore, order) = (FairSemaphore::new(1), Mutex::new(Vec::new()));
         let work = async |name| {
-            let _turn = lock.lock(client(name)).await;
+            let _permit = semaphore.acquire(client(name)).await;
             tokio::task::yield_now().await;
             order.lock().unwrap().push(name);
         };

@@ -14,7 +14,7 @@ use prometheus_client::registry::{Metric, Registry, Unit};
 use quorate::Node;
 
 use super::export::SPANS_DROPPED;
-use crate::webhook_health::WebhookMetrics;
+use crate::feed::WebhookMetrics;
 
 /// The media type of [`Telemetry::page`].
 pub(crate) const OPENMETRICS: &str = "application/openmetrics-text; version=1.0.0; charset=utf-8";

@@ -198,9 +198,6 @@ fn status_line(running: &RunningServer) -> String {
 
 /// The failure of a node that does not start.
 pub(crate) fn start_failure(error: &StartError) -> CliError {
-    let exit = match error {
-        StartError::Config(_) => Exit::Usage,
-        StartError::Listen { .. } | StartError::Node(_) => Exit::Error,
-    };
+    let exit = if matches!(error, StartError::Config(_)) { Exit::Usage } else { Exit::Error };
     CliError::new(exit, error.to_string())
 }

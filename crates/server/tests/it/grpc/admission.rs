@@ -5,7 +5,7 @@ use std::time::Duration;
 use tokio::task::JoinSet;
 
 use crate::support::Cluster;
-use crate::support::h2::{GRPC, H2, REFLECTION, Secure, bounded, prefix};
+use crate::support::h2::{GRPC, H2, JSON, REFLECTION, Secure, bounded, message, prefix};
 
 const HEALTH: &str = "/grpc.health.v1.Health/Check";
 const METHODS: [&str; 5] = [
@@ -21,7 +21,7 @@ async fn no_method_answers_for_an_unknown_host() {
     let cluster = Cluster::one().await;
     let mut client = H2::plain(&cluster.servers[0]).await;
     client.host = "evil.example";
-    for path in METHODS.into_iter().chain([HEALTH]) {
+    for path in METHODS {
         client.call(path, &[]).ends_with("unknown_host", path).await;
     }
 }
@@ -102,4 +102,63 @@ async fn a_message_that_does_not_arrive_ends_the_call() {
     for path in METHODS.into_iter().chain([HEALTH]) {
         client.open("POST", path, GRPC, prefix(100)).ends_with("request_timeout", path).await;
     }
+}
+
+/// tonic does not check the content type, and a web page can post binary data as `text/plain`.
+#[tokio::test]
+async fn a_call_with_a_content_type_that_a_web_page_can_send_is_refused() {
+    let cluster = Cluster::one().await;
+    let client = H2::plain(&cluster.servers[0]).await;
+    let mut call = client
+        .open("POST", "/quorate.v1.Quorate/Create", "text/plain", message(&[(1, "lifecycle")]))
+        .finish();
+    assert_eq!(call.status().await, 415);
+    assert_eq!(cluster.get("/v1/machines/lifecycle/count").await.1["total"], 0);
+}
+
+#[tokio::test]
+async fn a_watch_shows_only_the_machines_that_the_caller_may_read() {
+    let secure = Secure::start(|_| ()).await;
+    let root = secure.connect(Some("root")).await;
+    let token = quorate_machine::Hash::of(&[b"cy"]).to_string();
+    let principal = serde_json::json!({ "roles": ["reader:door"], "token_sha256": token }).to_string();
+    assert_eq!(root.open("PUT", "/v1/principals/cy", JSON, principal).finish().status().await, 200);
+    let reader = secure.connect(Some("cy")).await;
+    let mut watches = [reader.call(METHODS[1], &[]), reader.get("/v1/watch")];
+    for watch in &mut watches {
+        assert_eq!(watch.status().await, 200);
+    }
+    assert_eq!(root.post("/v1/machines/lifecycle/instances", "{}").status().await, 201);
+    let door = r#"{"format":1,"machine":"door","version":1,"initial":"A","states":{"A":{"on":{"x":"A"}}}}"#;
+    assert_eq!(root.open("PUT", "/v1/machines/door", JSON, door).finish().status().await, 201);
+    for watch in &mut watches {
+        let events = watch.read_until("door").await;
+        assert!(events.contains("door") && !events.contains("lifecycle"), "{events}");
+    }
+}
+
+/// Regression test: a stream whose input the server had stopped reading ended with the status OK.
+#[tokio::test]
+async fn a_revocation_ends_busy_streams_with_an_error() {
+    let secure = Secure::start(|_| ()).await;
+    let (ann, bob) = (secure.connect(Some("ann")).await, secure.connect(Some("bob")).await);
+    let mut batch = ann.open("POST", METHODS[3], GRPC, message(&[(1, "lifecycle"), (2, "a")]));
+    let mut watch = ann.call(METHODS[1], &[]);
+    assert!(batch.read_until("created").await.contains("created"));
+    assert_eq!(watch.status().await, 200);
+    let keep_busy = async {
+        loop {
+            batch.send(message(&[])).await;
+            bob.post("/v1/machines/lifecycle/instances", "{}").status().await;
+        }
+    };
+    let revoke = async {
+        secure.revoke("ann").await;
+        watch.ends_with("unauthenticated", "watch").await
+    };
+    tokio::select! {
+        () = keep_busy => {}
+        _ = revoke => {}
+    }
+    batch.ends_with("unauthenticated", "batch").await;
 }

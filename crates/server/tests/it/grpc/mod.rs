@@ -1,3 +1,4 @@
 //! The gRPC interface.
 
 mod admission;
+mod methods;

@@ -46,7 +46,7 @@ async fn a_batch_that_a_shutdown_cuts_says_so() {
     let cluster = Cluster::one().await;
     let mut stream = TcpStream::connect(cluster.address()).await.unwrap();
     // The body is shorter than announced, so the request stays open. HTTP/1.0 avoids a chunked response.
-    let head = "POST /v1/proposals HTTP/1.0\r\nhost: localhost\r\ncontent-type: application/x-ndjson\r\ncontent-length: 999";
+    let head = "POST /v1/proposals?stream=true HTTP/1.0\r\nhost: localhost\r\ncontent-type: application/x-ndjson\r\ncontent-length: 9999999";
     let request = format!("{head}\r\n\r\n{}\n", json!({ "machine": "lifecycle", "id": "a" }));
     stream.write_all(request.as_bytes()).await.unwrap();
     let mut lines = BufReader::new(stream).lines();
@@ -128,7 +128,9 @@ impl Watch {
                 let field =
                     |name: &str| event.lines().find_map(|line| line.strip_prefix(name)).map(str::to_owned);
                 self.last = field("id: ").unwrap_or(std::mem::take(&mut self.last));
-                if let Some(data) = field("data: ") {
+                if let Some(data) =
+                    field("data: ").filter(|_| field("event: ").as_deref() != Some("position"))
+                {
                     return Some(serde_json::from_str(&data).unwrap());
                 }
             }

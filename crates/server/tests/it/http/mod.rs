@@ -11,5 +11,6 @@ mod instances;
 mod openapi;
 mod probes;
 mod proposals;
+mod proxies;
 mod routes;
 mod workflows;

@@ -1,114 +1,289 @@
-//! The OpenAPI description matches the real answers.
+//! The OpenAPI document describes the real requests and responses.
+
+use std::collections::BTreeSet;
 
 use serde_json::{Value, json};
 
-use crate::support::{Cluster, get, json_of, post, put_toml, send};
+use crate::support::{Cluster, TestRequest, TestResponse, get, post, put_toml, send};
 
-/// Describes the first mismatch between a value and its schema. A field that the schema does not list is a mismatch too.
-fn misfit(page: &Value, schema: &Value, value: &Value, place: &str) -> Option<String> {
-    if let Some(reference) = schema["$ref"].as_str() {
-        return misfit(page, page.pointer(&reference[1..]).expect(reference), value, place);
+const JOB: &str = r#"
+format = 1
+machine = "job"
+version = 1
+initial = "A"
+context.n = { type = "int", default = 0 }
+states.A.on = { go = "B", noise = "ignore" }
+states.B.type = "final"
+states.C = {}
+"#;
+
+struct Document(Value);
+
+impl Document {
+    async fn of(cluster: &Cluster) -> Document {
+        Document(cluster.get("/openapi.json").await.1)
     }
-    let fits = match schema["type"].as_str() {
-        Some("string") => value.is_string(),
-        Some("boolean") => value.is_boolean(),
-        Some("integer") => value.is_i64() || value.is_u64(),
-        Some("array") => value.is_array(),
-        Some("object") => value.is_object(),
-        other => panic!("{place} has the type {other:?}"),
-    };
-    if !fits {
-        return Some(format!("{place}: {value} is no {}", schema["type"]));
-    }
-    if let Some(items) = value.as_array() {
-        return items.iter().find_map(|item| misfit(page, &schema["items"], item, &format!("{place}[]")));
-    }
-    let fields = value.as_object()?;
-    let Some(properties) = schema["properties"].as_object() else {
-        let each = schema.get("additionalProperties")?;
-        return fields.iter().find_map(|(name, value)| misfit(page, each, value, &format!("{place}.{name}")));
-    };
-    let missing =
-        schema["required"].as_array()?.iter().find(|name| !fields.contains_key(name.as_str().unwrap()));
-    missing.map(|name| format!("{place} has no {name}")).or_else(|| {
-        fields.iter().find_map(|(name, value)| match properties.get(name) {
-            Some(schema) => misfit(page, schema, value, &format!("{place}.{name}")),
-            None => Some(format!("{place}.{name} has no description: {value}")),
+
+    fn operations(&self) -> impl Iterator<Item = (&str, &str, &Value)> {
+        self.0["paths"].as_object().unwrap().iter().flat_map(|(path, item)| {
+            item.as_object()
+                .unwrap()
+                .iter()
+                .map(move |(method, operation)| (method.as_str(), path.as_str(), operation))
         })
-    })
+    }
+
+    fn operation(&self, id: &str) -> &Value {
+        self.operations().find(|(.., operation)| operation["operationId"] == id).expect(id).2
+    }
+
+    /// Validates the subset of JSON Schema that the document uses. Unlike a general validator, it also
+    /// refuses fields that a schema does not list.
+    fn validate(&self, schema: &Value, value: &Value, path: &str) -> Result<(), String> {
+        assert!(schema.is_object() && schema.get("allOf").is_none(), "{path}: unsupported schema {schema}");
+        if let Some(reference) = schema["$ref"].as_str() {
+            return self.validate(self.0.pointer(&reference[1..]).expect(reference), value, path);
+        }
+        if let Some(variants) = schema["oneOf"].as_array() {
+            let errors: Vec<_> =
+                variants.iter().filter_map(|variant| self.validate(variant, value, path).err()).collect();
+            let matches = variants.len() - errors.len();
+            return if matches == 1 {
+                Ok(())
+            } else {
+                Err(format!("{path}: {matches} variants match: {errors:?}"))
+            };
+        }
+        let kind = match value {
+            Value::Null => "null",
+            Value::Bool(_) => "boolean",
+            Value::Number(_) => "integer",
+            Value::String(_) => "string",
+            Value::Array(_) => "array",
+            Value::Object(_) => "object",
+        };
+        let allows = |keyword: &str, value: &Value| match schema.get(keyword) {
+            Some(Value::Array(allowed)) => allowed.contains(value),
+            allowed => allowed.is_none_or(|allowed| allowed == value),
+        };
+        if !allows("type", &kind.into()) || !allows("enum", value) {
+            return Err(format!("{path}: {value} does not match {schema}"));
+        }
+        if schema.get("type").is_none() {
+            return Ok(());
+        }
+        for item in value.as_array().into_iter().flatten() {
+            self.validate(&schema["items"], item, &format!("{path}[]"))?;
+        }
+        let Some(fields) = value.as_object() else { return Ok(()) };
+        for name in schema["required"].as_array().into_iter().flatten() {
+            fields.get(name.as_str().unwrap()).ok_or(format!("{path} lacks {name}"))?;
+        }
+        fields.iter().try_for_each(|(name, field)| {
+            let schema = schema["properties"]
+                .get(name)
+                .or(schema.get("additionalProperties").filter(|other| other.is_object()));
+            self.validate(
+                schema.ok_or(format!("{path}.{name} is not documented"))?,
+                field,
+                &format!("{path}.{name}"),
+            )
+        })
+    }
+
+    /// Checks a response against the schema for its status and its media type.
+    fn check_response(&self, id: &str, response: &TestResponse) {
+        let (responses, status) = (&self.operation(id)["responses"], response.status.to_string());
+        let documented = responses.get(&status).unwrap_or(&responses["default"]);
+        let media_type = response.headers["content-type"].to_str().unwrap().split(';').next().unwrap();
+        let schema = &documented["content"][media_type]["schema"];
+        assert!(schema.is_object(), "{id} does not document {status} as {media_type}");
+        let values = match media_type {
+            "application/octet-stream" => {
+                return assert_eq!([&schema["type"], &schema["format"]], ["string", "binary"]);
+            }
+            _ if media_type.ends_with("json") => {
+                serde_json::Deserializer::from_slice(&response.body).into_iter().map(Result::unwrap).collect()
+            }
+            _ => vec![Value::from(String::from_utf8(response.body.to_vec()).unwrap())],
+        };
+        for value in values {
+            assert_eq!(self.validate(schema, &value, id), Ok(()), "{status} {value}");
+        }
+        let headers: Vec<_> = documented["headers"]
+            .as_object()
+            .into_iter()
+            .flatten()
+            .map(|(name, _)| name.to_lowercase())
+            .collect();
+        for name in response
+            .headers
+            .keys()
+            .filter(|name| response.status < 300 && name.as_str().starts_with("quorate-"))
+        {
+            assert!(headers.contains(&name.to_string()), "{id} does not document the header {name}");
+        }
+    }
+
+    /// Checks the JSON body of a request that the server has accepted.
+    fn check_request(&self, id: &str, request: &TestRequest) {
+        if let Ok(body) = serde_json::from_slice::<Value>(&request.body) {
+            let schema = &self.operation(id)["requestBody"]["content"]["application/json"]["schema"];
+            assert_eq!(self.validate(schema, &body, id), Ok(()), "{body}");
+        }
+    }
 }
 
 #[tokio::test]
-async fn the_answers_of_all_routes_fit_their_description() {
+async fn each_response_matches_the_schema_of_its_status() {
     let cluster = Cluster::one().await;
-    let (status, page) = cluster.get("/openapi.json").await;
-    assert_eq!((status, &page["openapi"]), (200, &json!("3.1.0")));
-    let job = "format=1\nmachine=\"job\"\nversion=1\ninitial=\"A\"\ncontext.n={type=\"int\",default=0}\n[states.A]\non.go=\"B\"\non.noise=\"ignore\"\n[states.B]\ntype=\"final\"\n[states.C]\n";
-    let next = job.replace("version=1", "version=2");
-    let delete = |path: &str| post(path, "").method("DELETE");
+    let document = Document::of(&cluster).await;
+    let job = |path: &str| format!("/v1/machines/job{path}");
+    let delete = |path: &str| get(path).method("DELETE");
     let put = |path: &str, body: &str| post(path, body).method("PUT");
-    let (jobs, one) = ("/v1/machines/job/instances", "/v1/machines/job/instances/{id}");
-    let asks = [
-        ("/v1/machines/{machine}", put_toml("/v1/machines/job", job)),
-        (jobs, post(jobs, r#"{"id":"1","context":{"n":3}}"#)),
-        (jobs, post(jobs, r#"{"id":"2"}"#)),
-        (jobs, post(jobs, r#"{"id":"2"}"#)),
+    let (take, large) =
+        (r#"{"state":"A","event":"go"}"#, json!({ "event": "go", "data": { "x": "x".repeat(70_000) } }));
+    let batch = get("/v1/proposals").method("POST").header("content-type", "application/x-ndjson");
+    let webhook = r#"{"url":"http://127.0.0.1:9/","paused":true,"filter":{"machine":"job"}}"#;
+    let calls = [
+        ("define_machine", 201, put_toml(&job(""), JOB)),
+        ("define_machine", 200, put_toml(&job(""), JOB)),
+        ("define_machine", 409, put_toml(&job(""), &JOB.replace("noise", "other"))),
+        ("define_machine", 422, put_toml(&job(""), "format = 1")),
+        ("create_instance", 201, post(&job("/instances"), r#"{"id":"1","context":{"n":3}}"#)),
+        ("create_instance", 201, post(&job("/instances"), r#"{"id":"2"}"#)),
+        ("create_instance", 409, post(&job("/instances"), r#"{"id":"2"}"#)),
+        ("create_instance", 404, post("/v1/machines/none/instances", "{}")),
+        ("create_instance", 400, post(&job("/instances"), "{")),
+        ("create_instance", 415, get(&job("/instances")).method("POST").body("{}")),
         (
-            "…/proposals",
-            post(&format!("{jobs}/1/proposals?explain=true"), r#"{"event":"go","data":{"a":1}}"#),
+            "propose",
+            200,
+            post(&job("/instances/1/proposals?explain=true"), r#"{"event":"go","data":{"amount":5}}"#),
         ),
-        ("…/proposals", post(&format!("{jobs}/1/proposals"), r#"{"event":"go"}"#)),
-        ("…/proposals", post(&format!("{jobs}/2/proposals"), r#"{"event":"noise"}"#)),
-        (one, get(&format!("{jobs}/1"))),
-        (jobs, get(jobs)),
-        ("…/history", get(&format!("{jobs}/1/history"))),
-        ("/v1/machines/{machine}/count", get("/v1/machines/job/count")),
+        ("propose", 409, post(&job("/instances/1/proposals"), r#"{"event":"go"}"#)),
         (
-            "/v1/transactions",
+            "propose",
+            200,
+            post(&job("/instances/2/proposals"), r#"{"event":"noise","expect":{"revision":1}}"#),
+        ),
+        ("propose", 409, post(&job("/instances/2/proposals"), r#"{"event":"og"}"#)),
+        ("propose", 404, post(&job("/instances/9/proposals"), r#"{"event":"go"}"#)),
+        ("propose", 413, post(&job("/instances/2/proposals"), &large.to_string())),
+        ("get_instance", 200, get(&job("/instances/1?consistency=stale"))),
+        ("get_instance", 404, get(&job("/instances/9"))),
+        ("list_instances", 200, get(&job("/instances?limit=1"))),
+        ("get_history", 200, get(&job("/instances/1/history"))),
+        ("get_history", 200, get(&job("/instances/2/history"))),
+        ("count_instances", 200, get(&job("/count"))),
+        ("draw_machine", 200, get(&job("/diagram"))),
+        ("draw_machine", 200, get(&job("/diagram?format=svg"))),
+        (
+            "transact",
+            200,
             post(
                 "/v1/transactions",
                 r#"{"steps":[{"machine":"job","id":"3"},{"machine":"job","id":"3","event":"go"}]}"#,
             ),
         ),
-        ("/v1/transactions", post("/v1/transactions", r#"{"steps":[{"machine":"job","id":"3"}]}"#)),
-        ("/v1/machines/{machine}/take", post("/v1/machines/job/take", r#"{"state":"A","event":"go"}"#)),
-        ("/v1/machines/{machine}/take", post("/v1/machines/job/take", r#"{"state":"A","event":"go"}"#)),
-        (one, delete(&format!("{jobs}/1"))),
-        ("/v1/machines/{machine}", put_toml("/v1/machines/job", &next)),
-        ("/v1/machines/{machine}", get("/v1/machines/job")),
-        ("/v1/machines", get("/v1/machines")),
-        ("/v1/machines/{machine}/migration", get("/v1/machines/job/migration")),
-        ("/v1/machines/{machine}/migration", post("/v1/machines/job/migration", "")),
-        ("/v1/sessions", post("/v1/sessions", r#"{"id":"00112233445566778899aabbccddeeff"}"#)),
-        ("/v1/cluster", get("/v1/cluster")),
-        ("/v1/config", get("/v1/config")),
-        ("/v1/access", get("/v1/access")),
-        ("/v1/principals", get("/v1/principals")),
+        ("transact", 409, post("/v1/transactions", r#"{"steps":[{"machine":"job","id":"3"}]}"#)),
+        ("take", 200, post(&job("/take"), take)),
+        ("take", 200, post(&job("/take"), take)),
+        ("take", 404, post("/v1/machines/none/take", take)),
         (
-            "/v1/webhooks/{name}",
-            put(
-                "/v1/webhooks/h",
-                r#"{"url":"http://127.0.0.1:9/","paused":true,"filter":{"machine":"job"}}"#,
-            ),
+            "propose_batch",
+            200,
+            batch.body("{\"machine\":\"job\",\"id\":\"4\"}\n{\"machine\":\"job\",\"id\":\"4\"}\nx\n"),
         ),
-        ("/v1/webhooks", get("/v1/webhooks")),
-        ("/v1/webhooks/{name}", delete("/v1/webhooks/h")),
+        ("delete_instance", 200, delete(&job("/instances/1"))),
+        ("delete_instance", 409, delete(&job("/instances/4"))),
+        ("delete_machine", 409, delete(&job(""))),
+        ("define_machine", 201, put_toml("/v1/machines/unused", &JOB.replace("job", "unused"))),
+        ("delete_machine", 200, delete("/v1/machines/unused")),
+        ("define_machine", 201, put_toml(&job(""), &JOB.replace("version = 1", "version = 2"))),
+        ("get_machine", 200, get(&job("?version=1"))),
+        ("list_machines", 200, get("/v1/machines")),
+        ("plan_migration", 200, get(&job("/migration"))),
+        ("migrate", 200, get(&job("/migration")).method("POST")),
+        ("open_session", 200, post("/v1/sessions", r#"{"id":"00112233445566778899aabbccddeeff"}"#)),
+        ("set_webhook", 200, put("/v1/webhooks/h", webhook)),
+        ("list_webhooks", 200, get("/v1/webhooks")),
+        ("delete_webhook", 200, delete("/v1/webhooks/h")),
+        ("watch", 400, get("/v1/watch?from=x")),
+        ("get_cluster", 200, get("/v1/cluster")),
+        ("transfer_leadership", 200, post("/v1/cluster/transfer", r#"{"to":1}"#)),
+        ("add_member", 200, post("/v1/cluster/members", r#"{"peer":"127.0.0.1:9","voter":false}"#)),
+        ("promote_member", 409, get("/v1/cluster/members/7/promote").method("POST")),
+        ("remove_member", 200, delete("/v1/cluster/members/2")),
+        ("get_access", 200, get("/v1/access")),
+        ("list_principals", 200, get("/v1/principals")),
+        ("add_principal", 409, put("/v1/principals/ann", r#"{"roles":["operator"]}"#)),
+        ("revoke_principal", 409, delete("/v1/principals/ann")),
+        ("add_key", 400, put("/v1/principals/ann/key", r#"{"public_key":""}"#)),
+        ("revoke_key", 409, delete("/v1/principals/ann/key")),
+        ("backup", 200, get("/v1/backup")),
+        ("get_config", 200, get("/v1/config")),
+        ("set_log_level", 400, put("/v1/log-level", r#"{"level":"a=b=c"}"#)),
+        ("get_metrics", 200, get("/metrics")),
+        ("livez", 200, get("/livez?verbose&exclude=loop")),
+        ("readyz", 200, get("/readyz?verbose&exclude=loop,applied")),
+        ("list_routes", 200, get("/")),
+        ("get_openapi", 200, get("/openapi.json")),
     ];
-    let (mut tried, mut misfits) = (std::collections::BTreeSet::new(), Vec::new());
-    for (path, ask) in asks {
-        let path = path.replace('…', "/v1/machines/{machine}/instances/{id}").replace("/job/", "/{machine}/");
-        let told = send(cluster.address(), ask.clone()).await;
-        let (status, value) = json_of(&ask, &told);
-        let method = ask.method.to_lowercase();
-        let answer =
-            &page["paths"][&path][&method]["responses"]["2XX"]["content"]["application/json"]["schema"];
-        assert!(answer.is_object() && value["applied"].is_null(), "{method} {path}: {status} {value}");
-        misfits.extend(misfit(&page, answer, &value, &path));
-        tried.insert((path, method));
+    let mut untested: BTreeSet<_> = document
+        .operations()
+        .filter(|(_, path, _)| !path.starts_with("/ui"))
+        .map(|(.., operation)| operation["operationId"].as_str().unwrap())
+        .collect();
+    for (id, status, request) in calls {
+        let response = send(cluster.address(), request.clone()).await;
+        assert_eq!(response.status, status, "{id}: {response:?}");
+        document.check_response(id, &response);
+        if status < 300 {
+            document.check_request(id, &request);
+        }
+        untested.remove(id);
     }
-    assert!(misfits.is_empty(), "{misfits:#?}");
-    assert!(tried.len() >= 21, "{} routes", tried.len());
-    let (_, problem) = cluster.get("/v1/machines/nobody").await;
-    assert_eq!(misfit(&page, &page["components"]["schemas"]["Problem"], &problem, "a problem"), None);
+    assert!(untested.is_empty(), "add calls for {untested:?}");
     cluster.stop().await;
+}
+
+/// Regression test: openapi-typescript 7.13 turns `{"type": "object"}` into `Record<string, never>`, and
+/// openapi-python-client 0.29 reads only one media type of each status.
+#[tokio::test]
+async fn the_document_suits_code_generators() {
+    let document = Document::of(&Cluster::one().await).await;
+    let schemas = &document.0["components"]["schemas"];
+    for (schema, field) in [("Propose", "data"), ("CreateInstance", "context"), ("Instance", "context")] {
+        assert_eq!(
+            schemas[schema]["properties"][field]["additionalProperties"],
+            json!({}),
+            "{schema}.{field}"
+        );
+    }
+    let conflict = &document.operation("propose")["responses"]["409"]["content"];
+    assert_eq!(conflict["application/json"], conflict["application/problem+json"]);
+    assert!(!document.0.to_string().contains("allOf"));
+
+    let text = document.0.to_string();
+    for reference in text.split(r##""$ref":"#"##).skip(1).map(|rest| rest.split('"').next().unwrap()) {
+        assert!(document.0.pointer(reference).is_some(), "{reference} is not defined");
+    }
+    for (method, path, operation) in document.operations() {
+        assert_eq!(
+            operation.get("requestBody").is_some(),
+            matches!(method, "post" | "put") && !path.ends_with("promote") && !path.ends_with("migration"),
+            "{method} {path}"
+        );
+        let parameters = operation["parameters"].as_array().into_iter().flatten();
+        let in_path = parameters.filter(|parameter| parameter["in"] == "path").count();
+        assert_eq!(in_path, path.matches('{').count(), "{method} {path}");
+    }
+}
+
+#[tokio::test]
+async fn the_document_changes_only_on_purpose() {
+    let mut document = Document::of(&Cluster::one().await).await.0;
+    document["info"]["version"] = "[version]".into();
+    insta::assert_snapshot!("openapi", serde_json::to_string_pretty(&document).unwrap());
 }

@@ -37,11 +37,11 @@ async fn no_route_that_changes_something_takes_what_a_web_page_can_send_unasked(
                 (told.status, String::from_utf8_lossy(&told.body).contains("Content-Type: application/json"));
             assert_eq!(
                 refused == (415, true),
-                method != "GET",
+                matches!(method, "POST" | "PUT"),
                 "{method} {path} as {media_type:?}: {refused:?}"
             );
         }
-        changing += usize::from(method != "GET");
+        changing += usize::from(matches!(method, "POST" | "PUT"));
     }
     assert!(changing >= 8, "the table lost its changing routes");
     assert_eq!(cluster.get("/v1/machines").await, before);
@@ -51,7 +51,8 @@ async fn no_route_that_changes_something_takes_what_a_web_page_can_send_unasked(
 #[tokio::test]
 async fn no_route_answers_for_a_host_that_is_none_of_the_servers() {
     let cluster = Cluster::one_with(|config| config.listen.hosts = vec!["api.example.com".to_owned()]).await;
-    for (method, path) in all_routes(&cluster).await {
+    let routes = all_routes(&cluster).await.into_iter();
+    for (method, path) in routes.filter(|(_, path)| path != "/livez" && path != "/readyz") {
         let ask = post(&path, "{}").method(method).header("host", "evil.example:7480");
         let (status, problem) = cluster.check(ask).await;
         assert_eq!((status, problem["code"].as_str()), (421, Some("unknown_host")), "{method} {path}");
@@ -107,7 +108,7 @@ async fn a_wrong_method_is_told_the_right_ones() {
     let told = send(cluster.address(), ask.clone()).await;
     let (status, problem) = json_of(&ask, &told);
     assert_eq!((status, problem["code"].as_str()), (405, Some("method_not_allowed")));
-    assert_eq!(told.headers["allow"], "POST, GET");
+    assert_eq!(told.headers["allow"], "POST,GET,HEAD");
     let told = send(cluster.address(), get("/v1/cluster").method("HEAD")).await;
     assert_eq!((told.status, told.body.len()), (200, 0));
 }

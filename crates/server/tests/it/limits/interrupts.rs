@@ -20,7 +20,7 @@ async fn open_all(client: &H2) -> Vec<(&'static str, Open)> {
         ),
         ("gRPC Take", client.call("/quorate.v1.Quorate/Take", &take)),
         ("watch", client.get("/v1/watch")),
-        ("batch", client.open("POST", "/v1/proposals", "application/x-ndjson", "\n")),
+        ("batch", client.open("POST", "/v1/proposals?stream=true", "application/x-ndjson", "\n")),
         ("gRPC Watch", client.call("/quorate.v1.Quorate/Watch", &[])),
         ("gRPC ProposeAll", client.open("POST", "/quorate.v1.Quorate/ProposeAll", GRPC, "")),
         ("gRPC reflection", client.open("POST", REFLECTION, GRPC, message(&[(7, "*")]))),
@@ -170,7 +170,7 @@ async fn a_stalled_batch_applies_no_queued_line_after_its_revocation() {
     let mut witness = ann.get("/v1/watch?id=none");
     let line = |event| format!("{}\n", json!({ "machine": "lifecycle", "id": "a", "event": event }));
     let lines = ["start", "stop", "reset"].map(line).concat().repeat(1_300);
-    let mut batch = ann.open("POST", "/v1/proposals", "application/x-ndjson", lines);
+    let mut batch = ann.open("POST", "/v1/proposals?stream=true", "application/x-ndjson", lines);
     assert_eq!((witness.status().await, batch.status().await), (200, 200));
     secure.revoke("ann").await;
     witness.ends_with("unauthenticated", "watch").await;

@@ -128,6 +128,11 @@ impl H2 {
 }
 
 impl Open {
+    /// Sends more of the request body, unless the server has stopped reading it.
+    pub(crate) async fn send(&self, data: impl Into<Bytes>) {
+        let _ = self.body.as_ref().unwrap().send(Ok(Frame::data(data.into()))).await;
+    }
+
     /// Ends the request body.
     pub(crate) fn finish(mut self) -> Open {
         self.body = None;

@@ -1,0 +1,612 @@
+//! Conversions between protobuf messages and the types of `quorate-api`.
+//!
+//! Results are destructured without `..`, so that a field added to the HTTP interface does not
+//! compile until it is in `quorate.proto` too.
+
+use bytes::Bytes;
+use quorate_api::access::{PrincipalChanged, PrincipalList, PrincipalRow};
+use quorate_api::batch::{BatchAnswer, LineResponse, Mutation};
+use quorate_api::cluster::{
+    ClusterStatus, FailingWebhook, Member, MemberChanged, MemberFailed, NodeConfig, SettingValue,
+    StateChecksum,
+};
+use quorate_api::definition::{
+    DefinitionApplied, DefinitionError, MachineDefinition, MachineList, MachineSummary,
+};
+use quorate_api::feed::{Event, EventFilter};
+use quorate_api::history::{HistoryKind, HistoryPage, HistoryRecord};
+use quorate_api::instance::{Count, Instance, InstanceSummary, ListPage};
+use quorate_api::migration::{MigrationBatch, MigrationFailure, MigrationPlan, MigrationRow};
+use quorate_api::outcome::{Answer, Committed, Created, ExplainStep, Ignored, Outcome, Rejection, StepKind};
+use quorate_api::proposal::Expect;
+use quorate_api::signed::Proof;
+use quorate_api::take::{Deleted, DeletedMachine, Deletion, TakeOutcome, Taken};
+use quorate_api::transaction::TransactionOutcome;
+use quorate_api::webhooks::{WebhookChanged, WebhookList, WebhookStatus};
+use serde::Serialize;
+use serde_json::{Map, Value};
+
+use super::proto as pb;
+use crate::error::Result;
+use crate::service::{WatchItem, parse_json};
+
+/// Parses a field that holds a JSON object as text.
+pub(super) fn parse_object(field: &str, text: Option<String>) -> Result<Option<Map<String, Value>>> {
+    text.map(|text| parse_json(field, text.as_bytes())).transpose()
+}
+
+/// The name that a unit variant has in JSON.
+pub(super) fn name_of(variant: &impl Serialize) -> String {
+    serde_json::to_value(variant).ok().and_then(|name| name.as_str().map(str::to_owned)).unwrap_or_default()
+}
+
+fn json_text(object: Map<String, Value>) -> String {
+    Value::Object(object).to_string()
+}
+
+fn convert_all<T: Into<U>, U>(items: Vec<T>) -> Vec<U> {
+    items.into_iter().map(Into::into).collect()
+}
+
+// Requests
+
+impl From<pb::Expect> for Expect {
+    fn from(pb::Expect { revision, state }: pb::Expect) -> Self {
+        Expect { revision, state }
+    }
+}
+
+pub(super) fn parse_line(line: pb::Line) -> Result<Mutation> {
+    let pb::Line { machine, id, event, to, context, data, expect, key, request } = line;
+    let (context, data) = (parse_object("context", context)?, parse_object("data", data)?);
+    Ok(Mutation { machine, id, event, to, context, data, expect: expect.map(Into::into), key, request })
+}
+
+// Outcomes
+
+fn outcome(name: &str, index: u64, term: u64) -> pb::Outcome {
+    pb::Outcome {
+        outcome: Some(name.to_owned()),
+        index: Some(index),
+        term: Some(term),
+        ..pb::Outcome::default()
+    }
+}
+
+impl From<Outcome> for pb::Outcome {
+    fn from(value: Outcome) -> Self {
+        match value {
+            Outcome::Created(Created { machine, id, version, state, revision, index, term }) => pb::Outcome {
+                machine: Some(machine),
+                id: Some(id),
+                state: Some(state),
+                revision: Some(revision),
+                version: Some(version),
+                ..outcome("created", index, term)
+            },
+            Outcome::Committed(Committed { event, from, to, revision, version, index, term }) => {
+                pb::Outcome {
+                    event: Some(event),
+                    from: Some(from),
+                    to: Some(to),
+                    revision: Some(revision),
+                    version: Some(version),
+                    ..outcome("committed", index, term)
+                }
+            }
+            Outcome::Ignored(Ignored { event, state, revision, version, index, term }) => pb::Outcome {
+                event: Some(event),
+                state: Some(state),
+                revision: Some(revision),
+                version: Some(version),
+                ..outcome("ignored", index, term)
+            },
+            Outcome::Rejected(rejection) => rejection.into(),
+        }
+    }
+}
+
+impl From<Rejection> for pb::Outcome {
+    fn from(Rejection { code, detail, state, allowed, revision, version, index, term }: Rejection) -> Self {
+        pb::Outcome {
+            outcome: Some("rejected".to_owned()),
+            code: Some(code.as_str().to_owned()),
+            detail: Some(detail),
+            allowed: allowed.unwrap_or_default(),
+            state,
+            revision,
+            version,
+            index,
+            term,
+            ..pb::Outcome::default()
+        }
+    }
+}
+
+impl From<Answer> for pb::Outcome {
+    fn from(Answer { outcome, explain }: Answer) -> Self {
+        pb::Outcome { explain: convert_all(explain.unwrap_or_default()), ..outcome.into() }
+    }
+}
+
+impl From<ExplainStep> for pb::Step {
+    fn from(ExplainStep { node, at_us, step }: ExplainStep) -> Self {
+        let named = |name: &str| pb::Step { node, at_us, step: name.to_owned(), ..pb::Step::default() };
+        match step {
+            StepKind::Accepted => named("accepted"),
+            StepKind::Forwarded { leader } => pb::Step { leader: Some(leader), ..named("forwarded") },
+            StepKind::Appended { index, term } => {
+                pb::Step { index: Some(index), term: Some(term), ..named("appended") }
+            }
+            StepKind::Acknowledged { by } => pb::Step { by: Some(by), ..named("acknowledged") },
+            StepKind::Committed => named("committed"),
+            StepKind::Applied => named("applied"),
+        }
+    }
+}
+
+impl From<LineResponse> for pb::Outcome {
+    fn from(LineResponse { line, answer }: LineResponse) -> Self {
+        let outcome = match answer {
+            BatchAnswer::Outcome(outcome) => outcome.into(),
+            BatchAnswer::Problem(problem) => pb::Outcome {
+                code: Some(name_of(&problem.code)),
+                applied: Some(name_of(&problem.applied)),
+                detail: Some(problem.detail),
+                hint: Some(problem.hint),
+                ..pb::Outcome::default()
+            },
+        };
+        pb::Outcome { line: Some(line), ..outcome }
+    }
+}
+
+impl From<TransactionOutcome> for pb::Outcome {
+    fn from(value: TransactionOutcome) -> Self {
+        match value {
+            TransactionOutcome::Committed { steps } => pb::Outcome {
+                outcome: Some("committed".to_owned()),
+                steps: convert_all(steps),
+                ..pb::Outcome::default()
+            },
+            TransactionOutcome::Rejected { step, rejection } => pb::Outcome { step, ..rejection.into() },
+        }
+    }
+}
+
+impl From<TakeOutcome> for pb::Outcome {
+    fn from(value: TakeOutcome) -> Self {
+        match value {
+            TakeOutcome::Taken(Taken { machine, id, committed, context }) => pb::Outcome {
+                outcome: Some("taken".to_owned()),
+                machine: Some(machine),
+                id: Some(id),
+                context: Some(json_text(context)),
+                ..Outcome::Committed(committed).into()
+            },
+            TakeOutcome::None { after } => {
+                pb::Outcome { outcome: Some("none".to_owned()), after: Some(after), ..pb::Outcome::default() }
+            }
+            TakeOutcome::Rejected(rejection) => rejection.into(),
+        }
+    }
+}
+
+impl From<Deletion> for pb::Outcome {
+    fn from(value: Deletion) -> Self {
+        match value {
+            Deletion::Deleted(Deleted { machine, id, state, revision, index, term }) => pb::Outcome {
+                machine: Some(machine),
+                id: Some(id),
+                state: Some(state),
+                revision: Some(revision),
+                ..outcome("deleted", index, term)
+            },
+            Deletion::Rejected(rejection) => rejection.into(),
+        }
+    }
+}
+
+impl From<Deletion<DeletedMachine>> for pb::Outcome {
+    fn from(value: Deletion<DeletedMachine>) -> Self {
+        match value {
+            Deletion::Deleted(DeletedMachine { machine, index, term }) => {
+                pb::Outcome { machine: Some(machine), ..outcome("deleted", index, term) }
+            }
+            Deletion::Rejected(rejection) => rejection.into(),
+        }
+    }
+}
+
+// Instances and the feed
+
+impl From<Instance> for pb::Instance {
+    fn from(instance: Instance) -> Self {
+        let Instance {
+            machine,
+            id,
+            version,
+            state,
+            revision,
+            allowed,
+            is_final,
+            context,
+            deadline_ms,
+            created_ms,
+            since_ms,
+            changed_ms,
+            index,
+        } = instance;
+        pb::Instance {
+            machine,
+            id,
+            version,
+            state,
+            revision,
+            allowed,
+            r#final: is_final,
+            context: json_text(context),
+            deadline_ms,
+            created_ms,
+            since_ms,
+            changed_ms,
+            index,
+        }
+    }
+}
+
+impl From<ListPage> for pb::InstanceList {
+    fn from(ListPage { machine, instances, cursor }: ListPage) -> Self {
+        let row = |InstanceSummary { id, version, state, revision, since_ms, changed_ms }| {
+            pb::instance_list::Row { id, version, state, revision, since_ms, changed_ms }
+        };
+        pb::InstanceList { machine, instances: instances.into_iter().map(row).collect(), cursor }
+    }
+}
+
+impl From<Count> for pb::Counts {
+    fn from(Count { machine, version, total, states }: Count) -> Self {
+        pb::Counts { machine, version, total, states }
+    }
+}
+
+impl From<HistoryPage> for pb::HistoryPage {
+    fn from(
+        HistoryPage { machine, id, records, oldest_revision, rejections_forgotten, next }: HistoryPage,
+    ) -> Self {
+        pb::HistoryPage {
+            machine,
+            id,
+            records: convert_all(records),
+            oldest_revision,
+            rejections_forgotten,
+            next,
+        }
+    }
+}
+
+impl From<HistoryRecord> for pb::Record {
+    fn from(record: HistoryRecord) -> Self {
+        let HistoryRecord { what, revision, version, index, term, time_ms, actor, request_id, data, signed } =
+            record;
+        let signed =
+            signed.map(|Proof { text, signature, public_key }| pb::Proof { text, signature, public_key });
+        let data = data.map(json_text);
+        let common = pb::Record {
+            revision,
+            version,
+            index,
+            term,
+            time_ms,
+            actor,
+            request_id,
+            data,
+            signed,
+            ..pb::Record::default()
+        };
+        let record = |outcome: &str, from, to| pb::Record { outcome: outcome.to_owned(), from, to, ..common };
+        match what {
+            HistoryKind::Created { to } => record("created", None, Some(to)),
+            HistoryKind::Committed { event, from, to } => {
+                pb::Record { event: Some(event), ..record("committed", Some(from), Some(to)) }
+            }
+            HistoryKind::TimedOut { from, to } => record("timed_out", Some(from), Some(to)),
+            HistoryKind::Forced { from, to } => record("forced", Some(from), Some(to)),
+            HistoryKind::Migrated { to } => record("migrated", None, Some(to)),
+            HistoryKind::Deleted { from } => {
+                record("deleted", Some(from).filter(|from| !from.is_empty()), None)
+            }
+            HistoryKind::Defined => record("defined", None, None),
+            HistoryKind::Rejected { event, to, state, code } => pb::Record {
+                event,
+                state: Some(state),
+                code: Some(code.as_str().to_owned()),
+                ..record("rejected", None, to)
+            },
+        }
+    }
+}
+
+impl From<Event> for pb::Event {
+    fn from(Event { position, machine, id, record }: Event) -> Self {
+        // `state` and `code` belong to rejections, which are not in the feed.
+        let pb::Record {
+            outcome,
+            event,
+            from,
+            to,
+            state: _,
+            code: _,
+            revision,
+            version,
+            index,
+            term,
+            time_ms,
+            actor,
+            request_id,
+            data,
+            signed,
+        } = record.into();
+        pb::Event {
+            position: position.to_string(),
+            machine,
+            id,
+            outcome,
+            event,
+            from,
+            to,
+            revision,
+            version,
+            index,
+            term,
+            time_ms,
+            actor,
+            request_id,
+            data,
+            signed,
+        }
+    }
+}
+
+impl From<WatchItem> for pb::WatchResponse {
+    fn from(item: WatchItem) -> Self {
+        match item {
+            WatchItem::Event(event) => {
+                pb::WatchResponse { position: event.position.to_string(), event: Some((*event).into()) }
+            }
+            WatchItem::Heartbeat(position) => {
+                pb::WatchResponse { position: position.to_string(), event: None }
+            }
+        }
+    }
+}
+
+impl From<WebhookList> for pb::WebhookList {
+    fn from(WebhookList { webhooks }: WebhookList) -> Self {
+        let row = |WebhookStatus { name, url, filter, state, position, lag, error }| {
+            let filter = Some(filter).filter(|filter| *filter != EventFilter::default());
+            let filter = filter.map(|EventFilter { machine, id, state }| pb::Filter { machine, id, state });
+            pb::webhook_list::Row {
+                name,
+                url,
+                filter,
+                state: name_of(&state),
+                position: position.to_string(),
+                lag,
+                error,
+            }
+        };
+        pb::WebhookList { webhooks: webhooks.into_iter().map(row).collect() }
+    }
+}
+
+impl From<WebhookChanged> for pb::Changed {
+    fn from(WebhookChanged { name, index }: WebhookChanged) -> Self {
+        pb::Changed { name, cluster: None, index: Some(index) }
+    }
+}
+
+// Machines
+
+impl From<DefinitionApplied> for pb::Defined {
+    fn from(
+        DefinitionApplied { machine, version, hash, created, index, term, warnings }: DefinitionApplied,
+    ) -> Self {
+        let warning = |DefinitionError { line, column, path, message, hint, rendered }| pb::DefinitionError {
+            line: Some(line),
+            column: Some(column),
+            path,
+            message,
+            hint,
+            rendered,
+        };
+        pb::Defined {
+            machine,
+            version,
+            hash,
+            created,
+            index,
+            term,
+            warnings: warnings.into_iter().map(warning).collect(),
+        }
+    }
+}
+
+impl From<MachineDefinition> for pb::Machine {
+    fn from(MachineDefinition { machine, version, hash, definition }: MachineDefinition) -> Self {
+        pb::Machine { machine, version, hash, definition: definition.to_string() }
+    }
+}
+
+impl From<MachineList> for pb::MachineList {
+    fn from(MachineList { machines, cursor }: MachineList) -> Self {
+        let row = |MachineSummary { machine, version, versions, hash, instances, built_in, description }| {
+            pb::machine_list::Row { machine, version, versions, hash, instances, built_in, description }
+        };
+        pb::MachineList { machines: machines.into_iter().map(row).collect(), cursor }
+    }
+}
+
+impl From<MigrationPlan> for pb::MigrationPlan {
+    fn from(MigrationPlan { machine, version, rows }: MigrationPlan) -> Self {
+        let row = |MigrationRow { version, state, to, instances, error }| pb::migration_plan::Row {
+            version,
+            state,
+            to,
+            instances,
+            error,
+        };
+        pb::MigrationPlan { machine, version, rows: rows.into_iter().map(row).collect() }
+    }
+}
+
+impl From<MigrationBatch> for pb::Migrated {
+    fn from(MigrationBatch { version, moved, failed, failure, cursor, index, term }: MigrationBatch) -> Self {
+        let failure = failure.map(|MigrationFailure { id, rejection }| pb::migrated::Failure {
+            id,
+            code: rejection.code.as_str().to_owned(),
+            detail: rejection.detail,
+        });
+        pb::Migrated { version, moved, failed, failure, cursor, index, term }
+    }
+}
+
+// The cluster
+
+impl From<ClusterStatus> for pb::Cluster {
+    fn from(
+        ClusterStatus { cluster, node, leader, voters, members, failed, failing_webhooks }: ClusterStatus,
+    ) -> Self {
+        let webhook = |FailingWebhook { name, state, lag }| pb::cluster::FailingWebhook {
+            name,
+            state: name_of(&state),
+            lag,
+        };
+        pb::Cluster {
+            cluster,
+            node,
+            leader,
+            voters: voters.unwrap_or_default(),
+            members: convert_all(members),
+            failed: convert_all(failed),
+            failing_webhooks: failing_webhooks.into_iter().map(webhook).collect(),
+        }
+    }
+}
+
+impl From<Member> for pb::cluster::Node {
+    fn from(member: Member) -> Self {
+        let Member {
+            id,
+            peer,
+            api,
+            role,
+            voter,
+            priority,
+            rests,
+            removed,
+            disk_full,
+            behind,
+            bootstrapping,
+            damaged_entries,
+            state_lost,
+            term,
+            last,
+            commit,
+            applied,
+            snapshot,
+            base,
+            lag,
+            clock_skew_ms,
+            divergences,
+            checksum,
+            unreachable,
+            certificate_expires_in_s,
+            ca_expires_in_s,
+            fsync_p50_us,
+            fsync_p99_us,
+            commit_p50_us,
+            commit_p99_us,
+            version,
+            feature_level,
+        } = member;
+        pb::cluster::Node {
+            id,
+            peer,
+            api,
+            role,
+            voter,
+            priority,
+            rests,
+            removed,
+            disk_full,
+            behind,
+            bootstrapping,
+            damaged_entries,
+            state_lost,
+            term,
+            last,
+            commit,
+            applied,
+            snapshot,
+            base,
+            lag,
+            clock_skew_ms,
+            divergences,
+            checksum: checksum.map(|StateChecksum { index, value }| pb::cluster::Checksum { index, value }),
+            unreachable: convert_all(unreachable),
+            certificate_expires_in_s,
+            ca_expires_in_s,
+            fsync_p50_us,
+            fsync_p99_us,
+            commit_p50_us,
+            commit_p99_us,
+            version,
+            feature_level,
+        }
+    }
+}
+
+impl From<MemberFailed> for pb::cluster::Failure {
+    fn from(MemberFailed { id, peer, reason, api, rejected }: MemberFailed) -> Self {
+        pb::cluster::Failure { id, peer, reason, api, rejected }
+    }
+}
+
+impl From<MemberChanged> for pb::Member {
+    fn from(MemberChanged { id }: MemberChanged) -> Self {
+        pb::Member { id, cluster: None }
+    }
+}
+
+impl From<NodeConfig> for pb::Config {
+    fn from(NodeConfig { node, settings }: NodeConfig) -> Self {
+        let setting =
+            |SettingValue { key, value, origin, about }| pb::config::Setting { key, value, origin, about };
+        pb::Config { node, settings: settings.into_iter().map(setting).collect() }
+    }
+}
+
+impl From<Bytes> for pb::Part {
+    fn from(data: Bytes) -> Self {
+        pb::Part { data }
+    }
+}
+
+impl From<PrincipalList> for pb::PrincipalList {
+    fn from(PrincipalList { principals }: PrincipalList) -> Self {
+        let row = |PrincipalRow { name, by, roles, public_key }| pb::principal_list::Row {
+            name,
+            by,
+            roles,
+            public_key,
+        };
+        pb::PrincipalList { principals: principals.into_iter().map(row).collect() }
+    }
+}
+
+impl From<PrincipalChanged> for pb::Changed {
+    fn from(PrincipalChanged { name, cluster }: PrincipalChanged) -> Self {
+        pb::Changed { name, cluster: Some(cluster), index: None }
+    }
+}

@@ -1,0 +1,98 @@
+//! Errors as gRPC statuses.
+
+use std::collections::HashMap;
+use std::error::Error;
+use std::sync::Arc;
+
+use axum::http::HeaderMap;
+use bytes::Bytes;
+use hyper::body::Frame;
+use quorate_api::definition::DefinitionError;
+use tonic::{Code, Status};
+use tonic_types::{ErrorDetails, StatusExt};
+
+use super::convert::name_of;
+use crate::error::ApiError;
+
+// A status travels in the trailers, which clients often limit to 8 KiB. The message counts twice,
+// because the details repeat it, and the details grow by a third in base64.
+const MAX_MESSAGE_BYTES: usize = 700;
+const MAX_VIOLATIONS_BYTES: usize = 2_800;
+const MAX_VIOLATION_BYTES: usize = 300;
+/// An upper bound for the tags and lengths of one violation.
+const VIOLATION_OVERHEAD_BYTES: usize = 10;
+/// How many errors of a definition the message repeats, for clients that do not show details.
+const MAX_ERRORS_IN_MESSAGE: usize = 3;
+
+impl From<ApiError> for Status {
+    fn from(error: ApiError) -> Status {
+        let problem = &error.0;
+        let code = match problem.meaning().status {
+            401 => Code::Unauthenticated,
+            403 => Code::PermissionDenied,
+            404 => Code::NotFound,
+            409 => Code::FailedPrecondition,
+            410 => Code::OutOfRange,
+            429 => Code::ResourceExhausted,
+            501 => Code::Unimplemented,
+            503 => Code::Unavailable,
+            504 => Code::DeadlineExceeded,
+            400..=499 => Code::InvalidArgument,
+            _ => Code::Internal,
+        };
+        let errors = problem.errors.iter().take(MAX_ERRORS_IN_MESSAGE);
+        let errors: String = errors.map(|error| format!("; {}: {}", error.path, error.message)).collect();
+        let message = truncate(format!("{}{errors}; {}", problem.detail, problem.hint), MAX_MESSAGE_BYTES);
+
+        let (reason, applied) = (name_of(&problem.code), name_of(&problem.applied));
+        let info = HashMap::from([("applied".to_owned(), applied.clone())]);
+        let mut details = ErrorDetails::with_error_info(reason.to_uppercase(), "quorate", info);
+        add_violations(&mut details, &problem.errors);
+
+        let mut status = Status::with_error_details(code, message, details);
+        for (name, value) in [("quorate-code", reason), ("quorate-applied", applied)] {
+            if let Ok(value) = value.parse() {
+                status.metadata_mut().insert(name, value);
+            }
+        }
+        status.set_source(Arc::new(error));
+        status
+    }
+}
+
+/// Adds as many errors of a definition as fit, and says how many did not.
+fn add_violations(details: &mut ErrorDetails, errors: &[DefinitionError]) {
+    let mut bytes = 0;
+    for (index, error) in errors.iter().enumerate() {
+        let hint = error.hint.as_ref().map(|hint| format!("; {hint}")).unwrap_or_default();
+        let description = format!("line {}, column {}: {}{hint}", error.line, error.column, error.message);
+        let [field, description] =
+            [error.path.clone(), description].map(|text| truncate(text, MAX_VIOLATION_BYTES));
+        bytes += field.len() + description.len() + VIOLATION_OVERHEAD_BYTES;
+        if bytes > MAX_VIOLATIONS_BYTES {
+            details.add_bad_request_violation("", format!("{} more errors", errors.len() - index));
+            return;
+        }
+        details.add_bad_request_violation(field, description);
+    }
+}
+
+fn truncate(mut text: String, max_bytes: usize) -> String {
+    if text.len() > max_bytes {
+        text.truncate((0..=max_bytes).rfind(|end| text.is_char_boundary(*end)).unwrap_or(0));
+        text.push('…');
+    }
+    text
+}
+
+/// Ends a gRPC response body with `error` as its status.
+pub(crate) fn error_trailers(error: ApiError) -> Result<Frame<Bytes>, axum::Error> {
+    let mut trailers = HeaderMap::new();
+    Status::from(error).add_header(&mut trailers).map_err(axum::Error::new)?;
+    Ok(Frame::trailers(trailers))
+}
+
+/// Finds the [`ApiError`] from which a status, or an error that wraps it, was made.
+pub(crate) fn find_api_error<'a>(error: &'a (dyn Error + 'static)) -> Option<&'a ApiError> {
+    std::iter::successors(Some(error), |error| (*error).source()).find_map(|error| error.downcast_ref())
+}

@@ -1,0 +1,80 @@
+//! Operations on this node: backups, settings, the log level and metrics.
+
+use axum::body::Body;
+use axum::extract::State;
+use axum::http::header;
+use axum::response::{IntoResponse, Response};
+use quorate_api::cluster::NodeConfig;
+use quorate_api::log::{LogLevel, LogLevelSet};
+use utoipa::ToSchema;
+use utoipa_axum::router::OpenApiRouter;
+use utoipa_axum::routes;
+
+use super::extract::Json;
+use super::response;
+use crate::error::Result;
+use crate::middleware::Interruptible;
+use crate::service::{RequestContext, Service};
+use crate::telemetry::OPENMETRICS;
+
+pub(super) fn routes() -> OpenApiRouter<Service> {
+    OpenApiRouter::default()
+        .routes(routes!(backup))
+        .routes(routes!(get_config))
+        .routes(routes!(set_log_level))
+        .routes(routes!(get_metrics))
+}
+
+#[derive(ToSchema)]
+#[schema(value_type = String, format = Binary)]
+#[expect(dead_code, reason = "only describes a schema")]
+struct BackupFile(Vec<u8>);
+
+/// Download a backup of the cluster
+///
+/// The backup contains every write that was acknowledged before the request. If the download is
+/// interrupted, the body is shorter than its Content-Length.
+#[utoipa::path(
+    get, path = "/v1/backup", tag = "node",
+    responses((status = 200, description = "The backup file.", body = inline(BackupFile), content_type = "application/octet-stream")),
+)]
+async fn backup(State(service): State<Service>, context: RequestContext) -> Result<Response> {
+    let (size, chunks) = service.backup(&context).await?;
+    let mut response = response::streamed("application/octet-stream", Body::from_stream(chunks.items));
+    response.headers_mut().insert(header::CONTENT_LENGTH, size.into());
+    // The body has no place for a reason, so an interrupt breaks it off.
+    let last_frame = |reason| Err(axum::Error::new(reason));
+    response.extensions_mut().insert(Interruptible { interrupt: chunks.interrupt, last_frame });
+    Ok(response)
+}
+
+/// Get the settings of this node
+#[utoipa::path(
+    get, path = "/v1/config", tag = "node",
+    responses((status = 200, description = "All settings, with secrets masked.", body = NodeConfig)),
+)]
+async fn get_config(State(service): State<Service>, context: RequestContext) -> Result<Json<NodeConfig>> {
+    service.get_config(&context).map(Json)
+}
+
+/// Set the log level of this node until it restarts
+#[utoipa::path(
+    put, path = "/v1/log-level", tag = "node", request_body = LogLevel,
+    responses((status = 200, description = "The new and the previous level.", body = LogLevelSet)),
+)]
+async fn set_log_level(
+    State(service): State<Service>,
+    context: RequestContext,
+    Json(request): Json<LogLevel>,
+) -> Result<Json<LogLevelSet>> {
+    service.set_log_level(&context, &request).map(Json)
+}
+
+/// Get the metrics of this node
+#[utoipa::path(
+    get, path = "/metrics", tag = "node",
+    responses((status = 200, description = "The metrics.", body = String, content_type = "application/openmetrics-text")),
+)]
+async fn get_metrics(State(service): State<Service>, context: RequestContext) -> Result<Response> {
+    Ok(([(header::CONTENT_TYPE, OPENMETRICS)], service.metrics(&context).await?).into_response())
+}

@@ -1,0 +1,90 @@
+//! `/v1/cluster`: status, membership and leadership.
+
+use axum::extract::State;
+use quorate_api::cluster::{AddMember, ClusterStatus, LeaderIs, MemberAdded, MemberChanged, Transfer};
+use serde::Deserialize;
+use utoipa::IntoParams;
+use utoipa_axum::router::OpenApiRouter;
+use utoipa_axum::routes;
+
+use super::extract::common::Timeout;
+use super::extract::{Json, Path};
+use crate::error::Result;
+use crate::service::{RequestContext, Service};
+
+pub(super) fn routes() -> OpenApiRouter<Service> {
+    OpenApiRouter::default()
+        .routes(routes!(get_cluster))
+        .routes(routes!(transfer_leadership))
+        .routes(routes!(add_member))
+        .routes(routes!(promote_member))
+        .routes(routes!(remove_member))
+}
+
+#[derive(Deserialize, IntoParams)]
+#[into_params(parameter_in = Path)]
+struct NodePath {
+    /// The id of the node.
+    node: u64,
+}
+
+/// Get the status of every node
+#[utoipa::path(
+    get, path = "/v1/cluster", tag = "cluster", params(Timeout),
+    responses((status = 200, description = "The status. Nodes that did not respond are in `failed`.", body = ClusterStatus)),
+)]
+async fn get_cluster(State(service): State<Service>, context: RequestContext) -> Result<Json<ClusterStatus>> {
+    service.get_cluster(&context, context.timeout).await.map(Json)
+}
+
+/// Transfer the leadership
+#[utoipa::path(
+    post, path = "/v1/cluster/transfer", tag = "cluster", params(Timeout), request_body = Transfer,
+    responses((status = 200, description = "The new leader.", body = LeaderIs)),
+)]
+async fn transfer_leadership(
+    State(service): State<Service>,
+    context: RequestContext,
+    request: Option<Json<Transfer>>,
+) -> Result<Json<LeaderIs>> {
+    service.transfer_leadership(&context, request.map(|json| json.0).unwrap_or_default()).await.map(Json)
+}
+
+/// Add a node
+#[utoipa::path(
+    post, path = "/v1/cluster/members", tag = "cluster", params(Timeout), request_body = AddMember,
+    responses((status = 200, description = "The identity of the new node.", body = MemberAdded)),
+)]
+async fn add_member(
+    State(service): State<Service>,
+    context: RequestContext,
+    Json(request): Json<AddMember>,
+) -> Result<Json<MemberAdded>> {
+    service.add_member(&context, request).await.map(Json)
+}
+
+/// Promote a learner to a voter
+#[utoipa::path(
+    post, path = "/v1/cluster/members/{node}/promote", tag = "cluster", params(NodePath, Timeout),
+    responses((status = 200, description = "The node was promoted.", body = MemberChanged)),
+)]
+async fn promote_member(
+    State(service): State<Service>,
+    context: RequestContext,
+    Path(path): Path<NodePath>,
+) -> Result<Json<MemberChanged>> {
+    service.promote_member(&context, path.node).await.map(Json)
+}
+
+/// Remove a node permanently
+#[utoipa::path(
+    delete, path = "/v1/cluster/members/{node}", tag = "cluster", params(NodePath, Timeout),
+    responses((status = 200, description = "The node was removed.", body = MemberChanged)),
+)]
+async fn remove_member(
+    State(service): State<Service>,
+    context: RequestContext,
+    Path(path): Path<NodePath>,
+) -> Result<Json<MemberChanged>> {
+    service.remove_member(&context, path.node).await.map(Json)
+}

@@ -1,0 +1,158 @@
+//! `/v1/machines/{machine}/instances`: creating, reading, listing and deleting instances.
+
+use axum::extract::State;
+use axum::response::Response;
+use quorate_api::history::HistoryPage;
+use quorate_api::instance::{Count, CreateInstance, Instance, ListPage};
+use quorate_api::outcome::Outcome;
+use quorate_api::problem::ProblemCode;
+use quorate_api::take::{Deleted, Deletion};
+use serde::Deserialize;
+use utoipa::IntoParams;
+use utoipa_axum::router::OpenApiRouter;
+use utoipa_axum::routes;
+
+use super::extract::common::{ReadParams, Timeout, WriteHeaders};
+use super::extract::{InstancePath, Json, MachinePath, PageParams, Path, Query, flag};
+use super::openapi::Rejections;
+use super::response;
+use crate::error::{ApiError, Result};
+use crate::service::{InstanceFilter, Read, RequestContext, Service};
+
+pub(super) fn routes() -> OpenApiRouter<Service> {
+    OpenApiRouter::default()
+        .routes(routes!(create_instance, list_instances))
+        .routes(routes!(get_instance, delete_instance))
+        .routes(routes!(get_history))
+        .routes(routes!(count_instances))
+}
+
+/// Create an instance
+#[utoipa::path(
+    post, path = "/v1/machines/{machine}/instances", tag = "instances", params(MachinePath, Timeout, WriteHeaders),
+    request_body = CreateInstance,
+    responses((status = 201, description = "The outcome is `created`.", body = Outcome), Rejections),
+)]
+async fn create_instance(
+    State(service): State<Service>,
+    context: RequestContext,
+    Path(path): Path<MachinePath>,
+    Json(request): Json<CreateInstance>,
+) -> Result<Response> {
+    let outcome = service.create_instance(&context, path.machine, request).await?;
+    Ok(response::outcome(outcome.meaning(), &outcome))
+}
+
+#[derive(Deserialize, IntoParams)]
+#[into_params(parameter_in = Query)]
+struct FilterParams {
+    /// Only instances in this state.
+    state: Option<String>,
+    /// Only instances that have been in their state for at least this long, such as `1h`.
+    older_than: Option<String>,
+    /// Only instances for which this expression is true, such as `ctx.amount > 100`.
+    #[serde(rename = "where")]
+    condition: Option<String>,
+    /// Reserved for a future version. Setting it fails with `not_supported`.
+    label: Option<String>,
+}
+
+/// List instances
+#[utoipa::path(
+    get, path = "/v1/machines/{machine}/instances", tag = "instances",
+    params(MachinePath, FilterParams, PageParams, ReadParams),
+    responses((status = 200, description = "One page of instances.", body = ListPage)),
+)]
+async fn list_instances(
+    State(service): State<Service>,
+    context: RequestContext,
+    Path(path): Path<MachinePath>,
+    Query(filter): Query<FilterParams>,
+    Query(page): Query<PageParams>,
+) -> Result<Read<ListPage>> {
+    let FilterParams { state, older_than, condition, label: None } = filter else {
+        let detail = format!("version {} cannot filter by `label`", env!("CARGO_PKG_VERSION"));
+        return Err(ApiError::new(ProblemCode::NotSupported, detail, "filter with `where` instead"));
+    };
+    service
+        .list_instances(&context, path.machine, InstanceFilter { state, older_than, condition }, page.into())
+        .await
+}
+
+/// Count instances by state
+#[utoipa::path(
+    get, path = "/v1/machines/{machine}/count", tag = "instances", params(MachinePath, ReadParams),
+    responses((status = 200, description = "The counts.", body = Count)),
+)]
+async fn count_instances(
+    State(service): State<Service>,
+    context: RequestContext,
+    Path(path): Path<MachinePath>,
+) -> Result<Read<Count>> {
+    service.count_instances(&context, path.machine).await
+}
+
+/// Get an instance
+#[utoipa::path(
+    get, path = "/v1/machines/{machine}/instances/{id}", tag = "instances", params(InstancePath, ReadParams),
+    responses((status = 200, description = "The instance.", body = Instance)),
+)]
+async fn get_instance(
+    State(service): State<Service>,
+    context: RequestContext,
+    Path(path): Path<InstancePath>,
+) -> Result<Read<Instance>> {
+    service.get_instance(&context, path.machine, path.id).await
+}
+
+#[derive(Deserialize, IntoParams)]
+#[into_params(parameter_in = Query)]
+struct DeleteParams {
+    /// Delete the instance even if its state is not final. Requires the operator role and a `reason`.
+    #[serde(default, deserialize_with = "flag")]
+    force: bool,
+    /// Why the deletion is forced. It is recorded in the audit log.
+    reason: Option<String>,
+}
+
+/// Delete an instance and its history
+#[utoipa::path(
+    delete, path = "/v1/machines/{machine}/instances/{id}", tag = "instances",
+    params(InstancePath, DeleteParams, Timeout, WriteHeaders),
+    responses((status = 200, description = "The instance was deleted.", body = Deletion<Deleted>), Rejections),
+)]
+async fn delete_instance(
+    State(service): State<Service>,
+    context: RequestContext,
+    Path(path): Path<InstancePath>,
+    Query(query): Query<DeleteParams>,
+) -> Result<Response> {
+    let force_reason = query.force.then(|| query.reason.unwrap_or_default());
+    let deletion = service.delete_instance(&context, path.machine, path.id, force_reason).await?;
+    Ok(response::outcome(deletion.meaning(), &deletion))
+}
+
+#[derive(Deserialize, IntoParams)]
+#[into_params(parameter_in = Query)]
+struct HistoryParams {
+    /// The revision at which the page starts. Defaults to the oldest retained revision.
+    from: Option<u64>,
+    /// The maximum number of records on the page.
+    #[param(minimum = 1, maximum = 1000, default = 100)]
+    limit: Option<i64>,
+}
+
+/// Get the history of an instance
+#[utoipa::path(
+    get, path = "/v1/machines/{machine}/instances/{id}/history", tag = "instances",
+    params(InstancePath, HistoryParams, ReadParams),
+    responses((status = 200, description = "One page of the history, oldest first.", body = HistoryPage)),
+)]
+async fn get_history(
+    State(service): State<Service>,
+    context: RequestContext,
+    Path(path): Path<InstancePath>,
+    Query(query): Query<HistoryParams>,
+) -> Result<Read<HistoryPage>> {
+    service.get_history(&context, path.machine, path.id, query.from, query.limit).await
+}

@@ -1,0 +1,170 @@
+//! `/v1/machines`: definitions, diagrams and migrations.
+
+use axum::extract::State;
+use axum::http::{HeaderMap, StatusCode, header};
+use axum::response::{IntoResponse, Response};
+use quorate_api::definition::{DefinitionApplied, MachineDefinition, MachineList};
+use quorate_api::migration::{MigrationBatch, MigrationPlan};
+use quorate_api::take::{DeletedMachine, Deletion};
+use quorate_machine::Format;
+use serde::Deserialize;
+use utoipa::IntoParams;
+use utoipa_axum::router::OpenApiRouter;
+use utoipa_axum::routes;
+
+use super::extract::common::{ReadParams, Timeout, WriteHeaders};
+use super::extract::{Json, MachinePath, PageParams, Path, Query, RawBody, require_media_type};
+use super::openapi::Rejections;
+use super::response;
+use crate::error::Result;
+use crate::middleware::media_type;
+use crate::service::{DiagramFormat, Read, RequestContext, Service};
+
+pub(super) fn routes() -> OpenApiRouter<Service> {
+    OpenApiRouter::default()
+        .routes(routes!(list_machines))
+        .routes(routes!(define_machine, get_machine, delete_machine))
+        .routes(routes!(draw_machine))
+        .routes(routes!(plan_migration, migrate))
+}
+
+/// List machines
+///
+/// Lists only the machines that the caller may read.
+#[utoipa::path(
+    get, path = "/v1/machines", tag = "machines", params(PageParams, ReadParams),
+    responses((status = 200, description = "One page of machines.", body = MachineList)),
+)]
+async fn list_machines(
+    State(service): State<Service>,
+    context: RequestContext,
+    Query(page): Query<PageParams>,
+) -> Result<Read<MachineList>> {
+    service.list_machines(&context, page.into()).await
+}
+
+/// Define a machine
+///
+/// Adds a version of a machine. An invalid definition gets 422 with a list of `errors`.
+#[utoipa::path(
+    put, path = "/v1/machines/{machine}", tag = "machines", params(MachinePath, Timeout, WriteHeaders),
+    request_body(content((BTreeMap<String, Value> = "application/json"), (String = "application/toml"))),
+    responses(
+        (status = 200, description = "The same definition already exists.", body = DefinitionApplied),
+        (status = 201, description = "The version was added.", body = DefinitionApplied),
+    ),
+)]
+async fn define_machine(
+    State(service): State<Service>,
+    context: RequestContext,
+    Path(path): Path<MachinePath>,
+    headers: HeaderMap,
+    RawBody(source): RawBody,
+) -> Result<(StatusCode, Json<DefinitionApplied>)> {
+    let format = match media_type(&headers).as_deref() {
+        Some("application/toml" | "text/x-toml") => Format::Toml,
+        _ => require_media_type(&headers, "application/json").map(|()| Format::Json)?,
+    };
+    let applied = service.define_machine(&context, path.machine, source, format).await?;
+    Ok((if applied.created { StatusCode::CREATED } else { StatusCode::OK }, Json(applied)))
+}
+
+#[derive(Deserialize, IntoParams)]
+#[into_params(parameter_in = Query)]
+struct VersionParams {
+    /// The version of the definition. Defaults to the latest.
+    version: Option<u64>,
+}
+
+/// Get a definition
+#[utoipa::path(
+    get, path = "/v1/machines/{machine}", tag = "machines", params(MachinePath, VersionParams, ReadParams),
+    responses((status = 200, description = "The definition in canonical form.", body = MachineDefinition)),
+)]
+async fn get_machine(
+    State(service): State<Service>,
+    context: RequestContext,
+    Path(path): Path<MachinePath>,
+    Query(query): Query<VersionParams>,
+) -> Result<Read<MachineDefinition>> {
+    service.get_machine(&context, path.machine, query.version).await
+}
+
+/// Delete a machine that has no instances
+#[utoipa::path(
+    delete, path = "/v1/machines/{machine}", tag = "machines", params(MachinePath, Timeout, WriteHeaders),
+    responses((status = 200, description = "The machine was deleted.", body = Deletion<DeletedMachine>), Rejections),
+)]
+async fn delete_machine(
+    State(service): State<Service>,
+    context: RequestContext,
+    Path(path): Path<MachinePath>,
+) -> Result<Response> {
+    let deletion = service.delete_machine(&context, path.machine).await?;
+    Ok(response::outcome(deletion.meaning(), &deletion))
+}
+
+#[derive(Deserialize, IntoParams)]
+#[into_params(parameter_in = Query)]
+struct DiagramParams {
+    /// Defaults to `text`.
+    format: Option<DiagramFormat>,
+}
+
+/// Draw a machine with the number of instances in each state
+#[utoipa::path(
+    get, path = "/v1/machines/{machine}/diagram", tag = "machines",
+    params(MachinePath, DiagramParams, VersionParams, ReadParams),
+    responses((status = 200, description = "The diagram.", content((String = "text/plain"), (String = "image/svg+xml")))),
+)]
+async fn draw_machine(
+    State(service): State<Service>,
+    context: RequestContext,
+    Path(path): Path<MachinePath>,
+    Query(diagram): Query<DiagramParams>,
+    Query(query): Query<VersionParams>,
+) -> Result<Response> {
+    let format = diagram.format.unwrap_or_default();
+    let read = service.draw_machine(&context, path.machine, query.version, format).await?;
+    let media_type = if format == DiagramFormat::Svg { "image/svg+xml" } else { "text/plain; charset=utf-8" };
+    Ok((read.headers, [(header::CONTENT_TYPE, media_type)], read.value).into_response())
+}
+
+/// Preview a migration
+///
+/// Shows the states to which the instances of older versions would migrate.
+#[utoipa::path(
+    get, path = "/v1/machines/{machine}/migration", tag = "machines", params(MachinePath, ReadParams),
+    responses((status = 200, description = "The plan.", body = MigrationPlan)),
+)]
+async fn plan_migration(
+    State(service): State<Service>,
+    context: RequestContext,
+    Path(path): Path<MachinePath>,
+) -> Result<Read<MigrationPlan>> {
+    service.plan_migration(&context, path.machine).await
+}
+
+#[derive(Deserialize, IntoParams)]
+#[into_params(parameter_in = Query)]
+struct MigrateParams {
+    /// The `cursor` of the previous response.
+    cursor: Option<String>,
+}
+
+/// Migrate instances to the latest version
+///
+/// Migrates up to 1,000 instances. Repeat the request until the response has no `cursor`.
+#[utoipa::path(
+    post, path = "/v1/machines/{machine}/migration", tag = "machines",
+    params(MachinePath, MigrateParams, Timeout, WriteHeaders),
+    responses((status = 200, description = "The result of this batch.", body = MigrationBatch)),
+)]
+async fn migrate(
+    State(service): State<Service>,
+    context: RequestContext,
+    Path(path): Path<MachinePath>,
+    Query(query): Query<MigrateParams>,
+) -> Result<Json<MigrationBatch>> {
+    service.migrate(&context, path.machine, query.cursor).await.map(Json)
+}

@@ -1,0 +1,266 @@
+//! The OpenAPI document, and the two routes that describe the interface.
+
+use std::collections::BTreeMap;
+use std::sync::LazyLock;
+
+use axum::extract::State;
+use axum::http::Method;
+use quorate_api::access::Role;
+use quorate_api::outcome::Rejection;
+use quorate_api::problem::{self, Problem};
+use serde::Serialize;
+use serde_json::{Value, json};
+use utoipa::openapi::path::{Operation, Parameter};
+use utoipa::openapi::{ContentBuilder, Ref, RefOr, ResponseBuilder};
+use utoipa::{IntoResponses, OpenApi, ToSchema};
+use utoipa_axum::router::OpenApiRouter;
+use utoipa_axum::routes;
+
+use super::extract::Json;
+use crate::error::Result;
+use crate::service::{RequestContext, Service};
+
+#[derive(OpenApi)]
+#[openapi(
+    info(title = "Quorate", description = "Replicated state machines. docs/http.md explains the concepts."),
+    components(schemas(Problem, Rejected, crate::service::DiagramFormat)),
+    security(("token" = []), ()),
+)]
+struct Base;
+
+/// The document as the annotations define it.
+static ANNOTATED: LazyLock<utoipa::openapi::OpenApi> =
+    LazyLock::new(|| OpenApiRouter::with_openapi(Base::openapi()).merge(super::routes()).into_openapi());
+
+/// The document as it is served.
+static DOCUMENT: LazyLock<Value> = LazyLock::new(|| {
+    let mut document = json!(&*ANNOTATED);
+    document["components"]["securitySchemes"] = json!({ "token": { "type": "http", "scheme": "bearer" } });
+    flatten_schemas(&mut document["components"]["schemas"]);
+    for (method, path, operation) in operations() {
+        add_common_responses(
+            &method,
+            operation,
+            &mut document["paths"][path][method.as_str().to_lowercase()],
+        );
+    }
+    document
+});
+
+pub(super) fn routes() -> OpenApiRouter<Service> {
+    OpenApiRouter::default().routes(routes!(list_routes)).routes(routes!(get_openapi))
+}
+
+#[derive(Serialize, ToSchema)]
+struct Index {
+    name: &'static str,
+    /// The version of Quorate.
+    version: &'static str,
+    /// The id of this node.
+    node: u64,
+    routes: Vec<IndexEntry>,
+}
+
+#[derive(Serialize, ToSchema)]
+struct IndexEntry {
+    method: String,
+    path: &'static str,
+    summary: &'static str,
+}
+
+/// List all routes
+#[utoipa::path(get, path = "/", tag = "node", responses((status = 200, description = "The routes.", body = Index)))]
+async fn list_routes(State(service): State<Service>, context: RequestContext) -> Result<Json<Index>> {
+    service.authorize(&context, Role::Reader)?;
+    let routes = operations().map(|(method, path, operation)| IndexEntry {
+        method: method.to_string(),
+        path,
+        summary: operation.summary.as_deref().unwrap_or_default(),
+    });
+    let node = service.node.inspect(|status| status.node.get());
+    Ok(Json(Index { name: "quorate", version: env!("CARGO_PKG_VERSION"), node, routes: routes.collect() }))
+}
+
+/// Get the OpenAPI document
+#[utoipa::path(
+    get, path = "/openapi.json", tag = "node",
+    responses((status = 200, description = "This document.", body = BTreeMap<String, Value>)),
+)]
+async fn get_openapi(
+    State(service): State<Service>,
+    context: RequestContext,
+) -> Result<Json<&'static Value>> {
+    service.authorize(&context, Role::Reader)?;
+    Ok(Json(&DOCUMENT))
+}
+
+/// Every operation, with its method and path pattern.
+pub(crate) fn operations() -> impl Iterator<Item = (Method, &'static str, &'static Operation)> {
+    ANNOTATED.paths.paths.iter().flat_map(|(path, item)| {
+        [
+            (Method::GET, &item.get),
+            (Method::POST, &item.post),
+            (Method::PUT, &item.put),
+            (Method::DELETE, &item.delete),
+        ]
+        .into_iter()
+        .filter_map(|(method, operation)| Some((method, path.as_str(), operation.as_ref()?)))
+    })
+}
+
+pub(crate) fn parameters(operation: &Operation) -> impl Iterator<Item = &Parameter> {
+    operation.parameters.iter().flatten().filter_map(inline)
+}
+
+pub(crate) fn request_media_types(operation: &Operation) -> impl Iterator<Item = &str> {
+    operation.request_body.iter().filter_map(inline).flat_map(|body| body.content.keys().map(String::as_str))
+}
+
+fn inline<T>(item: &RefOr<T>) -> Option<&T> {
+    match item {
+        RefOr::T(item) => Some(item),
+        RefOr::Ref(_) => None,
+    }
+}
+
+/// The state machine has rejected the command. This is an outcome, not an error: a retry with the
+/// same idempotency key gets the same response.
+#[derive(ToSchema)]
+#[expect(dead_code, reason = "only describes the `rejected` variant of all outcomes")]
+struct Rejected {
+    #[schema(inline)]
+    outcome: RejectedTag,
+    #[serde(flatten)]
+    rejection: Rejection,
+    /// In a transaction, the index of the rejected step, counted from 0.
+    step: Option<u64>,
+}
+
+#[derive(ToSchema)]
+#[schema(rename_all = "snake_case")]
+#[expect(dead_code, reason = "only describes a schema")]
+enum RejectedTag {
+    Rejected,
+}
+
+/// The responses of an operation whose command the state machine may reject.
+pub(super) struct Rejections;
+
+impl IntoResponses for Rejections {
+    fn responses() -> BTreeMap<String, RefOr<utoipa::openapi::Response>> {
+        // Errors share these statuses. Code generators pick one media type per status, so each media
+        // type lists both schemas.
+        let schema = utoipa::openapi::OneOfBuilder::new()
+            .item(Ref::from_schema_name("Rejected"))
+            .item(Ref::from_schema_name("Problem"));
+        let content = ContentBuilder::new().schema(Some(schema)).build();
+        let statuses = [
+            ("403", "The caller lacks a role, or the signature is invalid"),
+            ("404", "The machine or the instance does not exist"),
+            ("409", "The command conflicts with the definition or the current state"),
+            ("413", "The request is too large"),
+        ];
+        let response = |(status, cause): (&str, &str)| {
+            let response = ResponseBuilder::new()
+                .description(format!(
+                    "{cause}. A rejection is application/json; an error is application/problem+json."
+                ))
+                .content("application/json", content.clone())
+                .content(problem::MEDIA_TYPE, content.clone());
+            (status.to_owned(), response.build().into())
+        };
+        statuses.into_iter().map(response).collect()
+    }
+}
+
+/// Adds the error response and the response headers that come from shared code.
+fn add_common_responses(method: &Method, operation: &Operation, target: &mut Value) {
+    let header =
+        |kind: &str, description: &str| json!({ "schema": { "type": kind }, "description": description });
+    let mut headers = serde_json::Map::new();
+    if method != Method::GET {
+        headers.insert(
+            "Quorate-Is-Leader".into(),
+            header("boolean", "Whether the responding node is the leader."),
+        );
+    }
+    if parameters(operation).any(|parameter| parameter.name == "consistency") {
+        for (name, kind, description) in [
+            ("Quorate-Applied", "string", "Stale reads: the last applied entry, as `term:index`."),
+            ("Quorate-Applied-Ms", "integer", "Stale reads: the Unix time of that entry in milliseconds."),
+            ("Quorate-Contact-Ms", "integer", "Stale reads: the milliseconds since contact with the leader."),
+        ] {
+            headers.insert(name.into(), header(kind, description));
+        }
+    }
+    for status in
+        operation.responses.responses.keys().filter(|status| status.starts_with('2') && !headers.is_empty())
+    {
+        target["responses"][status]["headers"] = headers.clone().into();
+    }
+    target["responses"]["default"] = json!({
+        "description": "An error.",
+        "headers": { "Retry-After": header("integer", "With 429 and 503: the seconds to wait before a retry.") },
+        "content": { problem::MEDIA_TYPE: { "schema": Ref::from_schema_name("Problem") } },
+    });
+}
+
+/// Rewrites each `allOf` as one plain object, or as a `oneOf` of plain objects.
+///
+/// utoipa describes `#[serde(flatten)]` and internally tagged enums with `allOf`, which
+/// openapi-python-client 0.29 cannot combine with `oneOf`.
+fn flatten_schemas(schemas: &mut Value) {
+    let original = schemas.clone();
+    for (name, schema) in schemas.as_object_mut().into_iter().flatten() {
+        if schema.get("allOf").or(schema.get("oneOf")).is_none() {
+            continue;
+        }
+        let description = schema.get("description").cloned();
+        let mut variants = variants(schema, &original);
+        *schema = if variants.len() == 1 {
+            variants.remove(0)
+        } else {
+            // Code generators name the variants after their titles.
+            for variant in &mut variants {
+                let tag =
+                    ["outcome", "step"].iter().find_map(|tag| variant["properties"][tag]["enum"][0].as_str());
+                variant["title"] = format!("{name} {}", tag.unwrap_or("error")).into();
+            }
+            json!({ "oneOf": variants })
+        };
+        if let Some(description) = description {
+            schema["description"] = description;
+        }
+    }
+}
+
+/// Expands an object schema into its alternatives, none of which uses `$ref`, `oneOf` or `allOf` at
+/// its top level.
+fn variants(schema: &Value, schemas: &Value) -> Vec<Value> {
+    if let Some(name) = schema["$ref"].as_str().and_then(|reference| reference.rsplit('/').next()) {
+        return variants(&schemas[name], schemas);
+    }
+    if let Some(alternatives) = schema["oneOf"].as_array() {
+        return alternatives.iter().flat_map(|alternative| variants(alternative, schemas)).collect();
+    }
+    let Some(parts) = schema["allOf"].as_array() else { return vec![schema.clone()] };
+    let empty = json!({ "type": "object", "properties": {}, "required": [] });
+    parts.iter().fold(vec![empty], |objects, part| {
+        let part = variants(part, schemas);
+        objects
+            .iter()
+            .flat_map(|object| part.iter().map(|addition| merge(object.clone(), addition)))
+            .collect()
+    })
+}
+
+fn merge(mut object: Value, addition: &Value) -> Value {
+    for (name, property) in addition["properties"].as_object().into_iter().flatten() {
+        object["properties"][name] = property.clone();
+    }
+    if let (Some(required), Some(more)) = (object["required"].as_array_mut(), addition["required"].as_array())
+    {
+        required.extend_from_slice(more);
+    }
+    object
+}

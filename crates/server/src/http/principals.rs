@@ -1,0 +1,97 @@
+//! `/v1/principals` and `/v1/access`: tokens, roles and signing keys.
+
+use axum::extract::State;
+use quorate_api::access::{Access, AddPrincipal, PrincipalChanged, PrincipalList};
+use quorate_api::signed::AddKey;
+use utoipa_axum::router::OpenApiRouter;
+use utoipa_axum::routes;
+
+use super::extract::common::{ReadParams, Timeout, WriteHeaders};
+use super::extract::{Json, NamePath, Path};
+use crate::error::Result;
+use crate::service::{Read, RequestContext, Service};
+
+pub(super) fn routes() -> OpenApiRouter<Service> {
+    OpenApiRouter::default()
+        .routes(routes!(get_access))
+        .routes(routes!(list_principals))
+        .routes(routes!(add_principal, revoke_principal))
+        .routes(routes!(add_key, revoke_key))
+}
+
+/// Get the caller's name and roles
+#[utoipa::path(
+    get, path = "/v1/access", tag = "access",
+    responses((status = 200, description = "The caller.", body = Access)),
+)]
+async fn get_access(State(service): State<Service>, context: RequestContext) -> Result<Json<Access>> {
+    service.get_access(&context).map(Json)
+}
+
+/// List principals
+#[utoipa::path(
+    get, path = "/v1/principals", tag = "access", params(ReadParams),
+    responses((status = 200, description = "All principals with their roles.", body = PrincipalList)),
+)]
+async fn list_principals(
+    State(service): State<Service>,
+    context: RequestContext,
+) -> Result<Read<PrincipalList>> {
+    service.list_principals(&context).await
+}
+
+/// Add a principal
+///
+/// Grants roles to a token or to a client certificate.
+#[utoipa::path(
+    put, path = "/v1/principals/{name}", tag = "access", params(NamePath, Timeout, WriteHeaders), request_body = AddPrincipal,
+    responses((status = 200, description = "The change is in effect on every node.", body = PrincipalChanged)),
+)]
+async fn add_principal(
+    State(service): State<Service>,
+    context: RequestContext,
+    Path(path): Path<NamePath>,
+    Json(request): Json<AddPrincipal>,
+) -> Result<Json<PrincipalChanged>> {
+    service.add_principal(&context, path.name, request).await.map(Json)
+}
+
+/// Revoke a principal
+#[utoipa::path(
+    delete, path = "/v1/principals/{name}", tag = "access", params(NamePath, Timeout, WriteHeaders),
+    responses((status = 200, description = "The change is in effect on every node.", body = PrincipalChanged)),
+)]
+async fn revoke_principal(
+    State(service): State<Service>,
+    context: RequestContext,
+    Path(path): Path<NamePath>,
+) -> Result<Json<PrincipalChanged>> {
+    service.revoke_principal(&context, path.name).await.map(Json)
+}
+
+/// Set a principal's public key for signed proposals
+#[utoipa::path(
+    put, path = "/v1/principals/{name}/key", tag = "access", params(NamePath, Timeout, WriteHeaders), request_body = AddKey,
+    responses((status = 200, description = "The change is in effect on every node.", body = PrincipalChanged)),
+)]
+async fn add_key(
+    State(service): State<Service>,
+    context: RequestContext,
+    Path(path): Path<NamePath>,
+    Json(request): Json<AddKey>,
+) -> Result<Json<PrincipalChanged>> {
+    service.add_key(&context, path.name, request).await.map(Json)
+}
+
+/// Revoke a principal's public key
+#[utoipa::path(
+    delete, path = "/v1/principals/{name}/key", tag = "access", params(NamePath, Timeout, WriteHeaders),
+    responses((status = 200, description = "The change is in effect on every node.", body = PrincipalChanged)),
+)]
+async fn revoke_key(
+    State(service): State<Service>,
+    context: RequestContext,
+    Path(path): Path<NamePath>,
+) -> Result<Json<PrincipalChanged>> {
+    service.revoke_key(&context, path.name).await.map(Json)
+}

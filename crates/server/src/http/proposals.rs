@@ -1,0 +1,128 @@
+//! Proposals, `take`, transactions and sessions.
+
+use axum::extract::{FromRequest, Request, State};
+use axum::response::Response;
+use quorate_api::cluster::{OpenSession, SessionOpened};
+use quorate_api::header::QUORATE_SIGNATURE;
+use quorate_api::outcome::Answer;
+use quorate_api::proposal::Propose;
+use quorate_api::take::{Take, TakeOutcome};
+use quorate_api::transaction::{Transaction, TransactionOutcome};
+use serde::Deserialize;
+use utoipa::IntoParams;
+use utoipa_axum::router::OpenApiRouter;
+use utoipa_axum::routes;
+
+use super::extract::common::{Timeout, WriteHeaders};
+use super::extract::{InstancePath, Json, MachinePath, Path, Query, RawBody, flag, require_media_type};
+use super::openapi::Rejections;
+use super::response;
+use crate::error::Result;
+use crate::middleware::single_header;
+use crate::service::{RequestContext, Service, TakeOptions};
+
+pub(super) fn routes() -> OpenApiRouter<Service> {
+    OpenApiRouter::default()
+        .routes(routes!(propose))
+        .routes(routes!(take))
+        .routes(routes!(transact))
+        .routes(routes!(open_session))
+}
+
+#[derive(Deserialize, IntoParams)]
+#[into_params(parameter_in = Query)]
+struct ProposeParams {
+    /// List the steps that the proposal took through the cluster.
+    #[serde(default, deserialize_with = "flag")]
+    explain: bool,
+}
+
+/// Propose an event or a target state
+#[utoipa::path(
+    post, path = "/v1/machines/{machine}/instances/{id}/proposals", tag = "proposals",
+    params(
+        InstancePath, ProposeParams, Timeout, WriteHeaders,
+        ("Quorate-Signature" = Option<String>, Header, nullable = false,
+            description = "The Ed25519 signature of the body in hex. The body is then a signed text; see docs/http.md."),
+    ),
+    request_body = Propose,
+    responses((status = 200, description = "The outcome is `committed` or `ignored`.", body = Answer), Rejections),
+)]
+async fn propose(
+    State(service): State<Service>,
+    context: RequestContext,
+    Path(path): Path<InstancePath>,
+    Query(query): Query<ProposeParams>,
+    request: Request,
+) -> Result<Response> {
+    let InstancePath { machine, id } = path;
+    let proposed = match single_header(request.headers(), QUORATE_SIGNATURE)?.map(str::to_owned) {
+        None => {
+            let Json(proposal) = Json::<Propose>::from_request(request, &()).await?;
+            service.propose(&context, machine, id, proposal, query.explain).await?
+        }
+        Some(signature) => {
+            require_media_type(request.headers(), "application/json")?;
+            let RawBody(text) = RawBody::from_request(request, &()).await?;
+            Box::pin(service.propose_signed(&context, machine, id, &text, &signature, query.explain)).await?
+        }
+    };
+    Ok(response::outcome(proposed.outcome.meaning(), &proposed))
+}
+
+#[derive(Deserialize, IntoParams)]
+#[into_params(parameter_in = Query)]
+struct TakeParams {
+    /// How long to wait for an instance, such as `30s`.
+    wait: Option<String>,
+    /// To keep waiting with the same idempotency key: the `after` of the previous response.
+    after: Option<u64>,
+}
+
+/// Take the oldest instance in a state
+///
+/// Proposes an event to the instance that has been in a state the longest, like taking a job from a
+/// queue.
+#[utoipa::path(
+    post, path = "/v1/machines/{machine}/take", tag = "proposals", params(MachinePath, TakeParams, Timeout, WriteHeaders),
+    request_body = Take,
+    responses((status = 200, description = "The outcome is `taken` or `none`.", body = TakeOutcome), Rejections),
+)]
+async fn take(
+    State(service): State<Service>,
+    context: RequestContext,
+    Path(path): Path<MachinePath>,
+    Query(query): Query<TakeParams>,
+    Json(request): Json<Take>,
+) -> Result<Response> {
+    let options = TakeOptions { wait: query.wait, after: query.after };
+    let outcome = service.take(&context, path.machine, request, options).await?;
+    Ok(response::outcome(outcome.meaning(), &outcome))
+}
+
+/// Apply several creations and proposals atomically
+#[utoipa::path(
+    post, path = "/v1/transactions", tag = "proposals", params(Timeout, WriteHeaders), request_body = Transaction,
+    responses((status = 200, description = "All steps were applied.", body = TransactionOutcome), Rejections),
+)]
+async fn transact(
+    State(service): State<Service>,
+    context: RequestContext,
+    Json(request): Json<Transaction>,
+) -> Result<Response> {
+    let outcome = service.transact(&context, request).await?;
+    Ok(response::outcome(outcome.meaning(), &outcome))
+}
+
+/// Open a session
+#[utoipa::path(
+    post, path = "/v1/sessions", tag = "proposals", params(Timeout), request_body = OpenSession,
+    responses((status = 200, description = "The session is open.", body = SessionOpened)),
+)]
+async fn open_session(
+    State(service): State<Service>,
+    context: RequestContext,
+    Json(request): Json<OpenSession>,
+) -> Result<Json<SessionOpened>> {
+    service.open_session(&context, request).await.map(Json)
+}

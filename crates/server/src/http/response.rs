@@ -1,0 +1,67 @@
+//! How results and errors are encoded as HTTP responses.
+
+use axum::body::Body;
+use axum::http::{HeaderName, HeaderValue, StatusCode, header};
+use axum::response::{IntoResponse, Response};
+use quorate_api::meaning::Meaning;
+use quorate_api::problem;
+use quorate_api::text::plain_json;
+use serde::Serialize;
+
+use super::extract::Json;
+use crate::error::ApiError;
+use crate::service::Read;
+
+impl<T: Serialize> IntoResponse for Json<T> {
+    fn into_response(self) -> Response {
+        encode(200, "application/json", &self.0)
+    }
+}
+
+impl<T: Serialize> IntoResponse for Read<T> {
+    fn into_response(self) -> Response {
+        (self.headers, Json(self.value)).into_response()
+    }
+}
+
+impl IntoResponse for ApiError {
+    fn into_response(self) -> Response {
+        let status = self.0.meaning().status;
+        let mut response = encode(status, problem::MEDIA_TYPE, &self.0);
+        let headers = response.headers_mut();
+        match status {
+            401 => drop(headers.insert(header::WWW_AUTHENTICATE, HeaderValue::from_static("Bearer"))),
+            429 | 503 => drop(headers.insert(header::RETRY_AFTER, HeaderValue::from_static("1"))),
+            _ => {}
+        }
+        // The outermost middleware re-encodes the error for a gRPC client.
+        response.extensions_mut().insert(self);
+        response
+    }
+}
+
+/// A JSON response whose status depends on the outcome that it reports.
+pub(super) fn outcome(meaning: Meaning, body: &impl Serialize) -> Response {
+    encode(meaning.status, "application/json", body)
+}
+
+/// A streamed response, with headers that tell proxies to pass it on as it comes.
+pub(super) fn streamed(media_type: &'static str, body: Body) -> Response {
+    let headers = [
+        (header::CONTENT_TYPE, media_type),
+        (header::CACHE_CONTROL, "no-cache, no-store, no-transform"),
+        // nginx buffers responses unless it sees this header.
+        (HeaderName::from_static("x-accel-buffering"), "no"),
+    ];
+    (headers.map(|(name, value)| (name, HeaderValue::from_static(value))), body).into_response()
+}
+
+fn encode(status: u16, media_type: &'static str, body: &impl Serialize) -> Response {
+    let (Ok(status), Ok(json)) = (StatusCode::from_u16(status), serde_json::to_string(body)) else {
+        tracing::error!(status, "cannot encode a response");
+        return StatusCode::INTERNAL_SERVER_ERROR.into_response();
+    };
+    // The newline keeps the shell prompt off the output of `curl`.
+    let body = Body::from(plain_json(json) + "\n");
+    (status, [(header::CONTENT_TYPE, HeaderValue::from_static(media_type))], body).into_response()
+}

@@ -1,0 +1,87 @@
+//! `GET /v1/watch`: the change feed as server-sent events.
+
+use std::time::Duration;
+
+use axum::extract::State;
+use axum::http::HeaderMap;
+use axum::response::sse::{self, Sse};
+use axum::response::{IntoResponse, Response};
+use bytes::Bytes;
+use futures_util::StreamExt;
+use hyper::body::Frame;
+use quorate_api::feed::{Event, EventFilter};
+use serde::Deserialize;
+use serde_json::json;
+use utoipa::IntoParams;
+use utoipa_axum::router::OpenApiRouter;
+use utoipa_axum::routes;
+
+use super::extract::Query;
+use super::response;
+use crate::error::{ApiError, Result};
+use crate::middleware::{Interruptible, single_header};
+use crate::service::{RequestContext, Service, WatchItem};
+
+/// How long a browser waits before it reconnects.
+const RETRY_DELAY: Duration = Duration::from_secs(1);
+
+pub(super) fn routes() -> OpenApiRouter<Service> {
+    OpenApiRouter::default().routes(routes!(watch))
+}
+
+#[derive(Deserialize, IntoParams)]
+#[into_params(parameter_in = Query)]
+struct WatchParams {
+    /// Only events of this machine.
+    machine: Option<String>,
+    /// Only events of this instance.
+    id: Option<String>,
+    /// Only events that lead to this state.
+    state: Option<String>,
+    /// Resume after this position. By default, only new events are sent.
+    from: Option<String>,
+}
+
+/// Watch changes
+///
+/// Streams server-sent events. An unnamed event is a change. The event `position` is a heartbeat with
+/// the data `{"position": …}`. The event `end` is the last one, and its data is a Problem.
+#[utoipa::path(
+    get, path = "/v1/watch", tag = "feed",
+    params(
+        WatchParams,
+        ("Last-Event-ID" = Option<String>, Header, nullable = false, description = "Overrides `from`. Browsers send it when they reconnect."),
+    ),
+    responses((status = 200, description = "The schema describes the data of an unnamed event.", body = Event, content_type = "text/event-stream")),
+)]
+async fn watch(
+    State(service): State<Service>,
+    context: RequestContext,
+    Query(query): Query<WatchParams>,
+    headers: HeaderMap,
+) -> Result<Response> {
+    let WatchParams { machine, id, state, from } = query;
+    let from = single_header(&headers, "last-event-id")?.filter(|id| !id.is_empty()).or(from.as_deref());
+    let subscription = service.watch(context, EventFilter { machine, id, state }, from).await?;
+    let events = subscription.items.enumerate().map(|(index, item)| {
+        let event = if index == 0 { sse::Event::default().retry(RETRY_DELAY) } else { sse::Event::default() };
+        match item {
+            Ok(WatchItem::Event(change)) => event.id(change.position.to_string()).json_data(change),
+            // Some parsers ignore the id of an event without data, and others report it as empty.
+            Ok(WatchItem::Heartbeat(position)) => {
+                event.event("position").id(position.to_string()).json_data(json!({ "position": position }))
+            }
+            Err(error) => event.event("end").json_data(error.into_problem()),
+        }
+    });
+    let mut response = response::streamed("text/event-stream", Sse::new(events).into_response().into_body());
+    response
+        .extensions_mut()
+        .insert(Interruptible { interrupt: subscription.interrupt, last_frame: end_event });
+    Ok(response)
+}
+
+fn end_event(reason: ApiError) -> Result<Frame<Bytes>, axum::Error> {
+    let problem = serde_json::to_string(&reason.into_problem()).map_err(axum::Error::new)?;
+    Ok(Frame::data(format!("event: end\ndata: {problem}\n\n").into()))
+}

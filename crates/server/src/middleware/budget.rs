@@ -1,0 +1,162 @@
+//! Charges the request head and the response to the connection's memory budget, and sets the
+//! deadline by which the client must read the response.
+
+use std::pin::Pin;
+use std::sync::Arc;
+use std::task::{Context, Poll, ready};
+use std::time::Duration;
+
+use axum::body::{Body, HttpBody};
+use axum::extract::{Request, State};
+use axum::middleware::Next;
+use axum::response::{IntoResponse, Response};
+use bytes::Bytes;
+use futures_util::FutureExt;
+use futures_util::future::BoxFuture;
+use http_body_util::BodyExt;
+use hyper::body::Frame;
+
+use super::route::{Route, RouteKind};
+use crate::error::{ApiError, Result};
+use crate::grpc;
+use crate::net::connection::{Connection, Exchange};
+use crate::service::Interrupt;
+
+/// The estimated memory for handling a request, without its head and body.
+const REQUEST_OVERHEAD_BYTES: usize = 2_048;
+/// The estimated overhead of one header in the HTTP library.
+const HEADER_OVERHEAD_BYTES: usize = 64;
+
+type BodyFrame = Result<Frame<Bytes>, axum::Error>;
+
+/// A response extension for streams that may be cut short: when the interrupt fires or the budget
+/// is exhausted, unsent data is dropped and the stream ends with the reason.
+#[derive(Clone)]
+pub(crate) struct Interruptible {
+    pub(crate) interrupt: Interrupt,
+    /// Encodes the reason as the last frame of the body.
+    pub(crate) last_frame: fn(ApiError) -> BodyFrame,
+}
+
+pub(super) async fn charge(
+    State(timeout): State<Duration>,
+    request: Request,
+    next: Next,
+) -> Result<Response> {
+    let route = Route::of(&request);
+    let connection = request.extensions().get::<Arc<Connection>>();
+    let mut exchange = connection.ok_or_else(|| ApiError::internal("no connection"))?.begin();
+    let mut response = if exchange.grow(REQUEST_OVERHEAD_BYTES + head_bytes(&request)) {
+        next.run(request).await
+    } else {
+        ApiError::out_of_memory().into_response()
+    };
+
+    let Some(len) = response.body().size_hint().exact() else {
+        return Ok(meter_stream(route, response, exchange, timeout));
+    };
+    // The response to a write is always sent, because the write may have been applied.
+    let len = usize::try_from(len).unwrap_or(usize::MAX);
+    if !exchange.grow(len) && route.is_read && len > REQUEST_OVERHEAD_BYTES {
+        response = ApiError::out_of_memory().into_response();
+    }
+    let (parts, body) = response.into_parts();
+    // The body is already in memory, so this neither waits nor copies.
+    let bytes = body.collect().await.map_err(ApiError::internal)?.to_bytes();
+    Ok(Response::from_parts(parts, Body::from(exchange.track_response(bytes, timeout))))
+}
+
+/// Estimates the memory used by the URI and the headers of a request.
+pub(crate) fn head_bytes(request: &Request) -> usize {
+    let headers = request.headers().iter();
+    let headers = headers.map(|(name, value)| name.as_str().len() + value.len() + HEADER_OVERHEAD_BYTES);
+    request.uri().path_and_query().map_or(0, |target| target.as_str().len()) + headers.sum::<usize>()
+}
+
+fn meter_stream(route: &Route, mut response: Response, exchange: Exchange, timeout: Duration) -> Response {
+    let is_unary = matches!(route.kind, RouteKind::Grpc(method) if !method.is_server_streaming);
+    let abort = match response.extensions_mut().remove::<Interruptible>() {
+        Some(Interruptible { interrupt, last_frame }) => Some(Abort {
+            reason: async move { interrupt.wait().await }.boxed(),
+            last_frame,
+            min_frame_bytes: 0,
+        }),
+        None if is_unary && route.is_read => Some(Abort {
+            reason: std::future::pending().boxed(),
+            last_frame: grpc::error_trailers,
+            min_frame_bytes: REQUEST_OVERHEAD_BYTES,
+        }),
+        None => None,
+    };
+    response.map(|body| Body::new(MeteredBody { inner: Some(body), exchange, timeout, is_unary, abort }))
+}
+
+/// A body whose frames count against the budget, and have a deadline, until they are written.
+struct MeteredBody {
+    /// `None` after the last frame.
+    inner: Option<Body>,
+    /// Keeps the request open on its connection.
+    exchange: Exchange,
+    timeout: Duration,
+    is_unary: bool,
+    /// `None` if the body reports the results of writes, which must never be dropped.
+    abort: Option<Abort>,
+}
+
+struct Abort {
+    reason: BoxFuture<'static, ApiError>,
+    last_frame: fn(ApiError) -> BodyFrame,
+    /// Frames up to this size are sent even if the budget is exhausted.
+    min_frame_bytes: usize,
+}
+
+impl MeteredBody {
+    fn poll_inner(&mut self, context: &mut Context<'_>) -> Poll<Option<BodyFrame>> {
+        let Some(inner) = &mut self.inner else { return Poll::Ready(None) };
+        let frame = Pin::new(inner).poll_frame(context);
+        // Check the interrupt second: it also ends the producer, which must not look like the
+        // regular end of the stream.
+        if let Some(abort) = &mut self.abort
+            && let Poll::Ready(reason) = abort.reason.poll_unpin(context)
+        {
+            return Poll::Ready(self.abort_with(reason));
+        }
+        frame
+    }
+
+    fn abort_with(&mut self, reason: ApiError) -> Option<BodyFrame> {
+        self.inner = None;
+        self.abort.take().map(|abort| (abort.last_frame)(reason))
+    }
+}
+
+impl HttpBody for MeteredBody {
+    type Data = Bytes;
+    type Error = axum::Error;
+
+    fn poll_frame(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Option<BodyFrame>> {
+        let mut frame = ready!(self.poll_inner(context));
+        let mut exchange = self.exchange.connection().begin();
+        match frame.as_ref().and_then(|frame| frame.as_ref().ok()?.data_ref()).map(Bytes::len) {
+            Some(len) => {
+                if !exchange.grow(len) && self.abort.as_ref().is_some_and(|abort| len > abort.min_frame_bytes)
+                {
+                    frame = self.abort_with(ApiError::out_of_memory());
+                }
+            }
+            None => self.inner = None,
+        }
+        let track = |data| {
+            if self.is_unary {
+                exchange.track_response(data, self.timeout)
+            } else {
+                exchange.track_chunk(data, self.timeout)
+            }
+        };
+        Poll::Ready(frame.map(|frame| frame.map(|frame| frame.map_data(track))))
+    }
+
+    fn is_end_stream(&self) -> bool {
+        self.inner.as_ref().is_none_or(HttpBody::is_end_stream)
+    }
+}

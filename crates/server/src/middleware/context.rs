@@ -1,0 +1,170 @@
+//! Builds the [`RequestContext`]: authenticates the caller, counts the request against its quota,
+//! and parses the deadline and the other options that all operations share.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use axum::extract::{Request, State};
+use axum::http::request::Parts;
+use axum::http::{HeaderMap, HeaderName, HeaderValue};
+use axum::middleware::Next;
+use axum::response::Response;
+use quorate::NodeStatus;
+use quorate_api::header::{
+    IDEMPOTENCY_KEY, MAX_ACTOR_BYTES, QUORATE_ACTOR, QUORATE_AGE_MS, QUORATE_IS_LEADER, QUORATE_REQUEST,
+};
+use quorate_api::problem::ProblemCode;
+
+use super::route::{Route, RouteKind};
+use crate::auth::{AuditEntry, Caller};
+use crate::error::{ApiError, Result};
+use crate::net::connection::{Access, Connection};
+use crate::net::quota::ClientId;
+use crate::service::{RequestContext, Service, WriteMetadata, parse_request_id};
+
+pub(super) async fn attach(State(service): State<Service>, request: Request, next: Next) -> Result<Response> {
+    let route = Route::of(&request);
+    let (mut head, body) = request.into_parts();
+    let connection: Arc<Connection> =
+        head.extensions.remove().ok_or_else(|| ApiError::internal("no connection"))?;
+    let caller = if route.is_public { None } else { authenticate(&service, &connection, &head).await? };
+    let mut context = RequestContext::new(connection, caller, head.method.clone(), head.uri.clone());
+
+    let permit = service.requests.acquire(context.client.clone(), 1);
+    // Probes share their quota with all anonymous clients, which must not make the node look dead.
+    // So each connection may always have one public request.
+    if permit.is_none() && !(route.is_public && context.connection.open_requests() == 1) {
+        let hint = "retry later with fewer concurrent requests, or raise limits.max_requests";
+        return Err(ApiError::new(ProblemCode::Overloaded, "too many requests in progress", hint));
+    }
+
+    context.trace = head.extensions.remove();
+    match &route.kind {
+        RouteKind::Http { parameters: Some(known), .. } => {
+            read_query(head.uri.query().unwrap_or_default(), known, &mut context)?;
+        }
+        RouteKind::Grpc(_) => {
+            let timeout = head.headers.get("grpc-timeout").and_then(|value| value.to_str().ok());
+            context.limit_timeout(timeout.and_then(parse_grpc_timeout));
+        }
+        RouteKind::Http { parameters: None, .. } | RouteKind::Unmatched => {}
+    }
+    if !route.is_read {
+        context.write = write_metadata(&head.headers)?;
+    }
+    head.extensions.insert(context);
+    head.extensions.insert(service.clone());
+
+    let mut response = next.run(Request::from_parts(head, body)).await;
+    if !route.is_read {
+        let is_leader = if service.node.inspect(NodeStatus::is_leader) { "true" } else { "false" };
+        let name = const { HeaderName::from_static(QUORATE_IS_LEADER) };
+        response.headers_mut().insert(name, HeaderValue::from_static(is_leader));
+    }
+    Ok(response)
+}
+
+/// Returns `None` if the server has no certificates, and therefore no authentication.
+async fn authenticate(service: &Service, connection: &Connection, head: &Parts) -> Result<Option<Caller>> {
+    let Access::Authenticated(certificate) = &connection.access else { return Ok(None) };
+    let caller =
+        service.auth.authenticate(certificate.as_ref(), &head.headers).await.inspect_err(|error| {
+            if error.code() == ProblemCode::Unauthenticated {
+                let (method, path) = (head.method.as_str(), head.uri.path());
+                service.audit.record(&AuditEntry {
+                    principal: None,
+                    method,
+                    path,
+                    resource: None,
+                    allowed: false,
+                });
+            }
+        })?;
+    connection.identify(ClientId::Principal(Arc::clone(&caller.name)));
+    Ok(Some(caller))
+}
+
+/// Reads `timeout` and `consistency`, and refuses parameters that the route does not document: the
+/// caller would not notice if a misspelled one were ignored.
+fn read_query(query: &str, known: &[&str], context: &mut RequestContext) -> Result<()> {
+    let mut seen = Vec::new();
+    for (name, value) in form_urlencoded::parse(query.as_bytes()) {
+        if !known.contains(&name.as_ref()) {
+            let hint = match quorate_machine::did_you_mean(&name, known.iter().copied()) {
+                Some(suggestion) => format!("did you mean `{suggestion}`?"),
+                None if known.is_empty() => "this route has no parameters".to_owned(),
+                None => format!("the parameters are: {}", known.join(", ")),
+            };
+            return Err(ApiError::invalid_argument(format!("unknown parameter `{name}`"), hint));
+        }
+        if seen.contains(&name) {
+            return Err(ApiError::invalid_argument(format!("duplicate parameter `{name}`"), "send it once"));
+        }
+        match name.as_ref() {
+            "timeout" => context.set_timeout(&value)?,
+            "consistency" => context.consistency = value.parse()?,
+            _ => {}
+        }
+        seen.push(name);
+    }
+    Ok(())
+}
+
+/// Parses the `grpc-timeout` header: at most eight digits and a unit.
+fn parse_grpc_timeout(text: &str) -> Option<Duration> {
+    let (digits, unit) = text.split_at_checked(text.len().checked_sub(1)?)?;
+    let count: u64 = digits.parse().ok().filter(|_| digits.len() <= 8)?;
+    Some(match unit {
+        "H" => Duration::from_secs(3_600 * count),
+        "M" => Duration::from_secs(60 * count),
+        "S" => Duration::from_secs(count),
+        "m" => Duration::from_millis(count),
+        "u" => Duration::from_micros(count),
+        "n" => Duration::from_nanos(count),
+        _ => return None,
+    })
+}
+
+fn write_metadata(headers: &HeaderMap) -> Result<WriteMetadata> {
+    let request_id =
+        parse_request_id(single_header(headers, IDEMPOTENCY_KEY)?, single_header(headers, QUORATE_REQUEST)?)?;
+    let age = single_header(headers, QUORATE_AGE_MS)?.map(|text| {
+        text.parse().map(Duration::from_millis).map_err(|_| {
+            let hint = "send the number of milliseconds since the first attempt";
+            ApiError::invalid_argument(format!("invalid Quorate-Age-Ms {text:?}"), hint)
+        })
+    });
+    let actor = single_header(headers, QUORATE_ACTOR)?.filter(|actor| !actor.is_empty());
+    if let Some(len) = actor.map(str::len).filter(|len| *len > MAX_ACTOR_BYTES) {
+        let detail = format!("Quorate-Actor is {len} bytes long; the limit is {MAX_ACTOR_BYTES}");
+        return Err(ApiError::invalid_argument(detail, "use a shorter name"));
+    }
+    Ok(WriteMetadata { request_id, age: age.transpose()?, actor: actor.map(str::to_owned) })
+}
+
+/// Returns the value of a header that may occur at most once.
+pub(crate) fn single_header<'a>(headers: &'a HeaderMap, name: &str) -> Result<Option<&'a str>> {
+    let mut values = headers.get_all(name).iter();
+    let Some(value) = values.next() else { return Ok(None) };
+    if values.next().is_some() {
+        return Err(ApiError::invalid_argument(format!("duplicate header {name}"), "send it once"));
+    }
+    value.to_str().map(Some).map_err(|_| {
+        let detail = format!("the header {name} contains characters other than visible ASCII");
+        ApiError::invalid_argument(detail, "use ASCII letters, digits and punctuation")
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::parse_grpc_timeout;
+
+    #[test]
+    fn a_grpc_timeout_has_digits_and_a_unit() {
+        assert_eq!(parse_grpc_timeout("250m").unwrap().as_millis(), 250);
+        assert_eq!(parse_grpc_timeout("2S").unwrap().as_secs(), 2);
+        for invalid in ["", "S", "123456789S", "5x", "-1S", "é"] {
+            assert_eq!(parse_grpc_timeout(invalid), None, "{invalid}");
+        }
+    }
+}

@@ -1,0 +1,119 @@
+//! What the middleware needs to know about each route.
+//!
+//! The table is derived from the OpenAPI document and the protobuf descriptors, so it cannot
+//! disagree with them and a new operation needs no entry here.
+
+use std::collections::HashMap;
+use std::sync::LazyLock;
+
+use axum::extract::{MatchedPath, Request};
+use axum::http::Method;
+use utoipa::openapi::path::{Operation, ParameterIn};
+use utoipa::openapi::security::SecurityRequirement;
+
+use crate::grpc::{self, GrpcMethod};
+use crate::http::{self, openapi};
+
+#[derive(Debug)]
+pub(super) struct Route {
+    /// The path pattern, which labels metrics and spans.
+    pub(super) path: &'static str,
+    pub(super) kind: RouteKind,
+    /// Needs no credentials.
+    pub(super) is_public: bool,
+    /// A health probe.
+    pub(super) is_probe: bool,
+    /// Has no side effects.
+    pub(super) is_read: bool,
+}
+
+#[derive(Debug)]
+pub(super) enum RouteKind {
+    Http {
+        /// The accepted query parameters. `None` if the query is ignored.
+        parameters: Option<Vec<&'static str>>,
+        body: HttpBody,
+    },
+    Grpc(&'static GrpcMethod),
+    /// An unknown path, or a method that the path does not support.
+    Unmatched,
+}
+
+#[derive(Copy, Clone, PartialEq, Eq, Debug)]
+pub(super) enum HttpBody {
+    None,
+    Buffered,
+    /// The handler reads the body and enforces the limits itself.
+    Streamed,
+}
+
+/// The routes of one path.
+struct PathRoutes {
+    by_method: Vec<(Method, Route)>,
+    other_methods: Route,
+}
+
+static ROUTES: LazyLock<HashMap<&'static str, PathRoutes>> = LazyLock::new(|| {
+    let http = openapi::operations().map(|(method, path, operation)| (method, Route::http(path, operation)));
+    let grpc = grpc::methods().iter().map(|method| (Method::POST, Route::grpc(method)));
+    let mut routes = HashMap::new();
+    for (method, mut route) in http.chain(grpc) {
+        route.is_read |= method == Method::GET;
+        let empty = PathRoutes { by_method: Vec::new(), other_methods: Route::unmatched(route.path) };
+        routes.entry(route.path).or_insert(empty).by_method.push((method, route));
+    }
+    routes
+});
+
+static UNMATCHED: Route = Route::unmatched("unmatched");
+
+impl Route {
+    /// Looks up the route that the router has matched.
+    pub(super) fn find(request: &Request) -> &'static Route {
+        let path = request.extensions().get::<MatchedPath>();
+        let Some(routes) = path.and_then(|path| ROUTES.get(path.as_str())) else { return &UNMATCHED };
+        let method = if request.method() == Method::HEAD { &Method::GET } else { request.method() };
+        let found = routes.by_method.iter().find(|(candidate, _)| candidate == method);
+        found.map_or(&routes.other_methods, |(_, route)| route)
+    }
+
+    /// The route that the outermost layer has stored in the request.
+    pub(super) fn of(request: &Request) -> &'static Route {
+        request.extensions().get().copied().unwrap_or(&UNMATCHED)
+    }
+
+    fn http(path: &'static str, operation: &'static Operation) -> Route {
+        let has_tag = |tag| operation.tags.iter().flatten().any(|candidate| candidate == tag);
+        let parameters = openapi::parameters(operation);
+        let query = parameters.filter(|parameter| parameter.parameter_in == ParameterIn::Query);
+        let body = match openapi::request_media_types(operation).next() {
+            None => HttpBody::None,
+            Some(http::NDJSON) => HttpBody::Streamed,
+            Some(_) => HttpBody::Buffered,
+        };
+        let parameters =
+            (!has_tag("console")).then(|| query.map(|parameter| parameter.name.as_str()).collect());
+        Route {
+            path,
+            kind: RouteKind::Http { parameters, body },
+            is_public: operation.security.as_deref() == Some(&[SecurityRequirement::default()]),
+            is_probe: has_tag("probes"),
+            is_read: false,
+        }
+    }
+
+    fn grpc(method: &'static GrpcMethod) -> Route {
+        let is_probe = method.is_health_check();
+        Route {
+            path: &method.path,
+            kind: RouteKind::Grpc(method),
+            is_public: is_probe,
+            is_probe,
+            is_read: method.is_read,
+        }
+    }
+
+    const fn unmatched(path: &'static str) -> Route {
+        Route { path, kind: RouteKind::Unmatched, is_public: false, is_probe: false, is_read: true }
+    }
+}

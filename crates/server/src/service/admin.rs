@@ -1,0 +1,108 @@
+//! Operations on this node: backups, settings, the log level and metrics.
+
+use std::time::Duration;
+
+use bytes::Bytes;
+use futures_util::{StreamExt, stream};
+use quorate::Backup;
+use quorate_api::access::Role;
+use quorate_api::cluster::NodeConfig;
+use quorate_api::log::{LogLevel, LogLevelSet};
+use quorate_api::problem::ProblemCode;
+use tokio::sync::mpsc;
+
+use super::{RequestContext, Service, Subscription};
+use crate::error::{ApiError, Result};
+use crate::telemetry::{self, SetLogLevelError};
+
+/// How long the metrics wait for the node, so that they are still served if it hangs.
+const METRICS_TIMEOUT: Duration = Duration::from_secs(1);
+
+impl Service {
+    /// Takes a backup that covers every write acknowledged before the call. Returns its size in bytes
+    /// and its chunks, at most two of which are in memory at a time.
+    pub(crate) async fn backup(&self, context: &RequestContext) -> Result<(u64, Subscription<Bytes>)> {
+        self.authorize(context, Role::Operator)?;
+        let interrupt = self.register_interrupt(context)?;
+        let backup = interrupt.guard(self.node.backup()).await??;
+        let (size, (sender, receiver)) = (backup.size(), mpsc::channel(1));
+        // A task, so that an interrupt releases the backup even if the client has stopped reading.
+        tokio::spawn({
+            let interrupt = interrupt.clone();
+            async move {
+                if let Err(reason) = interrupt.guard(send_backup(backup, &sender)).await {
+                    tracing::warn!(%reason, "a backup download was interrupted");
+                }
+            }
+        });
+        let items = stream::try_unfold((receiver, size), |(mut receiver, remaining)| async move {
+            if remaining == 0 {
+                return Ok(None);
+            }
+            let chunk: Bytes = receiver.recv().await.ok_or_else(|| {
+                ApiError::new(
+                    ProblemCode::NotReady,
+                    "the backup could not be read to its end",
+                    "retry; the server's log has the cause",
+                )
+            })?;
+            let remaining = remaining.saturating_sub(chunk.len() as u64);
+            Ok(Some((chunk, (receiver, remaining))))
+        });
+        Ok((size, Subscription { interrupt, items: items.boxed() }))
+    }
+
+    /// Returns the settings of this node, with secrets masked.
+    pub(crate) fn get_config(&self, context: &RequestContext) -> Result<NodeConfig> {
+        self.authorize(context, Role::Operator)?;
+        Ok(NodeConfig {
+            node: self.node.inspect(|status| status.node.get()),
+            settings: self.settings.clone(),
+        })
+    }
+
+    /// Changes the log filter of this process until it restarts.
+    pub(crate) fn set_log_level(&self, context: &RequestContext, request: &LogLevel) -> Result<LogLevelSet> {
+        self.authorize_operator(context, &request.level)?;
+        telemetry::set_log_level(&request.level).map_err(|error| match error {
+            SetLogLevelError::Invalid(_) => {
+                ApiError::invalid_argument(error.to_string(), r#"send {"level": "debug"}"#)
+            }
+            SetLogLevelError::NotInstalled => ApiError::refused(
+                error.to_string(),
+                "change the level in the program that embeds this server",
+            ),
+        })
+    }
+
+    /// Returns the metrics in the OpenMetrics text format.
+    pub(crate) async fn metrics(&self, context: &RequestContext) -> Result<String> {
+        self.authorize_diagnosis(context)?;
+        let sizes = self.node.read_stale(|registry| (registry.instances(), registry.bytes()));
+        let (sizes, webhooks) =
+            tokio::join!(tokio::time::timeout(METRICS_TIMEOUT, sizes), self.feed.webhooks(METRICS_TIMEOUT));
+        if let Some(webhooks) = webhooks {
+            self.telemetry.webhooks.update(webhooks);
+        }
+        if let Ok(Ok(sizes)) = sizes {
+            let (instances, bytes) = sizes.value;
+            self.telemetry.instances.set(i64::try_from(instances).unwrap_or(i64::MAX));
+            self.telemetry.state_bytes.set(i64::try_from(bytes).unwrap_or(i64::MAX));
+        }
+        self.telemetry.page().map_err(ApiError::internal)
+    }
+}
+
+/// Sends the chunks of `backup` until it ends, a read fails, or the client disconnects.
+async fn send_backup(mut backup: Backup, sender: &mpsc::Sender<Bytes>) {
+    while let Ok((Some(chunk), rest)) = tokio::task::spawn_blocking(move || (backup.next(), backup)).await {
+        let chunk = chunk.inspect_err(|error| {
+            tracing::error!(%error, "cannot read the snapshot for a backup; the node will take a new one");
+        });
+        let Ok(chunk) = chunk else { return };
+        if sender.send(chunk).await.is_err() {
+            return;
+        }
+        backup = rest;
+    }
+}

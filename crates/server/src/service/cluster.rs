@@ -1,0 +1,242 @@
+//! The status of the cluster, membership changes and leadership transfer. Any node accepts a change
+//! and forwards it to the leader.
+
+use std::pin::pin;
+use std::time::{Duration, Instant, SystemTime};
+
+use quorate::{ClusterError, Level, NewMember, NodeId, NodeStatus, PeerStatus, ProposeError};
+use quorate_api::access::Role;
+use quorate_api::cluster::{
+    AddMember, ClusterStatus, LeaderIs, Member, MemberAdded, MemberChanged, MemberFailed, StateChecksum,
+    Transfer,
+};
+use quorate_api::problem::{HintCode, ProblemCode, WasApplied};
+
+use super::read::with_timeout;
+use super::{RequestContext, Service};
+use crate::config::host_and_port;
+use crate::error::{ApiError, Result};
+use crate::feed::failing_webhooks;
+
+const DEFAULT_STATUS_TIMEOUT: Duration = Duration::from_secs(1);
+const MAX_STATUS_TIMEOUT: Duration = Duration::from_secs(30);
+
+impl Service {
+    /// Collects the status of every member, waiting at most `timeout` for those that do not respond.
+    pub(crate) async fn get_cluster(
+        &self,
+        context: &RequestContext,
+        timeout: Option<Duration>,
+    ) -> Result<ClusterStatus> {
+        self.authorize_diagnosis(context)?;
+        // The membership that a removed node knows is out of date.
+        if self.node.inspect(|status| status.removed) {
+            return Err(ClusterError::Removed.into());
+        }
+        let timeout = timeout.unwrap_or(DEFAULT_STATUS_TIMEOUT).min(MAX_STATUS_TIMEOUT);
+        let (reports, webhooks) =
+            tokio::join!(self.node.cluster_status(timeout), self.feed.webhooks(timeout));
+        let statuses = || reports.iter().filter_map(|report| report.status.as_ref().ok());
+        let commit = statuses().map(|status| status.commit_index).max().unwrap_or(0);
+        let newest =
+            statuses().max_by_key(|status| (status.leader.is_some(), status.term, status.last_index));
+        let leader = newest.and_then(|status| status.leader);
+        let leader_links =
+            statuses().find(|status| Some(status.node) == leader).map_or(&[][..], |status| &status.peers);
+
+        let own = self.node.status();
+        let mut cluster = ClusterStatus {
+            cluster: self.cluster_id().ok(),
+            node: Some(own.node.get()),
+            leader: leader.map(NodeId::get),
+            voters: newest.map(|status| status.voters).filter(|voters| *voters > 0),
+            members: Vec::new(),
+            failed: Vec::new(),
+            failing_webhooks: failing_webhooks(webhooks.unwrap_or_default()),
+        };
+        for report in &reports {
+            let (id, peer) =
+                (report.node, Some(report.address.clone()).filter(|address| !address.is_empty()));
+            match &report.status {
+                Ok(status) => {
+                    let clock_skew_ms =
+                        leader_links.iter().find(|link| link.node == id).and_then(|link| link.clock_skew_ms);
+                    cluster.members.push(Member { peer, clock_skew_ms, ..self.member(status, commit) });
+                }
+                Err(error) => cluster.failed.push(MemberFailed {
+                    id: id.get(),
+                    peer,
+                    reason: error.to_string(),
+                    api: self.configured_api(id),
+                    rejected: own.peers.iter().any(|link| link.node == id && link.rejected),
+                }),
+            }
+        }
+        cluster.members.sort_by_key(|member| member.id);
+        cluster.failed.sort_by_key(|member| member.id);
+        Ok(cluster)
+    }
+
+    /// Hands the leadership to the given voter, or to one that the leader chooses.
+    pub(crate) async fn transfer_leadership(
+        &self,
+        context: &RequestContext,
+        request: Transfer,
+    ) -> Result<LeaderIs> {
+        self.authorize(context, Role::Operator)?;
+        let leader = match request.to.map(node_id).transpose()? {
+            Some(to) => self.ask_leader(context, self.node.transfer_leadership_to(to)).await?,
+            None => self.ask_leader(context, self.node.transfer_leadership()).await?,
+        };
+        Ok(LeaderIs { leader: leader.get() })
+    }
+
+    pub(crate) async fn add_member(
+        &self,
+        context: &RequestContext,
+        request: AddMember,
+    ) -> Result<MemberAdded> {
+        self.authorize_operator(context, &request.peer)?;
+        let AddMember { id, peer, voter, replaces, max_feature_level, max_engine_level } = request;
+        let invalid_peer = |reason: &dyn std::fmt::Display| {
+            ApiError::invalid_argument(
+                format!("invalid `peer`: {reason}"),
+                "use the address at which the members reach the new node",
+            )
+        };
+        if host_and_port(&peer).map_err(|error| invalid_peer(&error))?.1 == 0 {
+            return Err(invalid_peer(&"no member can connect to port 0"));
+        }
+        let level = |level| u16::try_from(level).unwrap_or(u16::MAX);
+        let mut member = if voter { NewMember::voter(peer) } else { NewMember::learner(peer) };
+        member.id = id.map(node_id).transpose()?;
+        member.replaces = replaces.map(node_id).transpose()?;
+        member.max_level = max_feature_level
+            .map(|machine| Level { engine: level(max_engine_level.unwrap_or(1)), machine: level(machine) });
+        let id = self.ask_leader(context, self.node.add_member(member)).await?;
+        Ok(MemberAdded { id: id.get(), cluster: self.cluster_id()? })
+    }
+
+    /// Makes a learner a voter once it has caught up.
+    pub(crate) async fn promote_member(&self, context: &RequestContext, id: u64) -> Result<MemberChanged> {
+        self.authorize_operator(context, &id.to_string())?;
+        self.ask_leader(context, self.node.promote_member(node_id(id)?)).await?;
+        Ok(MemberChanged { id })
+    }
+
+    pub(crate) async fn remove_member(&self, context: &RequestContext, id: u64) -> Result<MemberChanged> {
+        self.authorize_operator(context, &id.to_string())?;
+        self.ask_leader(context, self.node.remove_member(node_id(id)?)).await?;
+        Ok(MemberChanged { id })
+    }
+
+    /// Waits for a leader and then runs `request`, both within the caller's timeout. If no leader
+    /// appears, the error is `no_leader`, which tells the caller that nothing has changed.
+    async fn ask_leader<T>(
+        &self,
+        context: &RequestContext,
+        request: impl Future<Output = Result<T, ClusterError>>,
+    ) -> Result<T> {
+        let (start, interrupt) = (Instant::now(), self.register_interrupt(context)?);
+        if context.timeout.is_some() {
+            let has_leader = self.node.wait(|status| status.leader.is_some() || status.removed);
+            if interrupt.guard(with_timeout(context.timeout, has_leader)).await?.is_none() {
+                return Err(ClusterError::NoLeader { leader: None }.into());
+            }
+        }
+        interrupt.check()?;
+        let remaining = context.timeout.map(|timeout| timeout.saturating_sub(start.elapsed()));
+        let mut request = pin!(with_timeout(remaining, request));
+        let result = match interrupt.guard(&mut request).await {
+            Ok(result) => result,
+            // The request itself may have removed this node, and then its response is on the way.
+            // Without a leader, only the node knows whether it has sent the request, and it says so
+            // when its own timeout expires.
+            Err(reason) if matches!(reason.code(), ProblemCode::Removed | ProblemCode::NoLeader) => {
+                request.await
+            }
+            Err(reason) => return Err(reason.with_applied(WasApplied::Unknown)),
+        };
+        Ok(result.unwrap_or(Err(ClusterError::TimedOut))?)
+    }
+
+    /// The cluster id in hex. Fails until the cluster is bootstrapped.
+    pub(super) fn cluster_id(&self) -> Result<String> {
+        Ok(self.node.cluster_id().ok_or(ProposeError::NoLeader { leader: None })?.to_string())
+    }
+
+    /// Converts the status of a node. `commit` is the highest commit index in the cluster.
+    pub(super) fn member(&self, status: &NodeStatus, commit: u64) -> Member {
+        let micros = |duration: Duration| u64::try_from(duration.as_micros()).unwrap_or(u64::MAX);
+        Member {
+            id: status.node.get(),
+            peer: None,
+            api: status.api_address.clone().or_else(|| self.configured_api(status.node)),
+            role: status.role.to_string(),
+            voter: status.voter,
+            priority: Some(status.priority.into()),
+            rests: status.avoids_leadership,
+            removed: status.removed,
+            disk_full: status.disk_full,
+            behind: status.catching_up,
+            bootstrapping: status.bootstrapping,
+            damaged_entries: status.damaged_entries,
+            state_lost: status.snapshot_lost,
+            term: status.term,
+            last: status.last_index,
+            commit: status.commit_index,
+            applied: status.applied_index,
+            snapshot: Some(status.snapshot_index).filter(|index| *index > 0),
+            base: Some(status.base_index).filter(|index| *index > 0),
+            lag: commit.saturating_sub(status.applied_index),
+            clock_skew_ms: None,
+            divergences: status.divergences,
+            checksum: status.state_checksum.map(|checksum| StateChecksum {
+                index: checksum.index,
+                value: format!("{:016x}", checksum.value),
+            }),
+            unreachable: status.peers.iter().filter_map(failed_link).collect(),
+            certificate_expires_in_s: status.certificate_expiry.map(seconds_until),
+            ca_expires_in_s: status.ca_expiry.map(seconds_until),
+            fsync_p50_us: status.fsync_latency.map(|latency| micros(latency.p50)),
+            fsync_p99_us: status.fsync_latency.map(|latency| micros(latency.p99)),
+            commit_p50_us: status.commit_latency.map(|latency| micros(latency.p50)),
+            commit_p99_us: status.commit_latency.map(|latency| micros(latency.p99)),
+            version: status.version.clone(),
+            feature_level: status.feature_level.map(u64::from),
+        }
+    }
+
+    fn configured_api(&self, id: NodeId) -> Option<String> {
+        self.members.iter().find(|member| member.id == id.get()).and_then(|member| member.api.clone())
+    }
+}
+
+/// `None` if the link is up or still on its first attempt.
+fn failed_link(link: &PeerStatus) -> Option<MemberFailed> {
+    let reason = link.last_error.clone().filter(|_| !link.connected)?;
+    Some(MemberFailed {
+        id: link.node.get(),
+        peer: Some(link.address.clone()),
+        reason,
+        api: None,
+        rejected: link.rejected,
+    })
+}
+
+/// Negative if `time` has passed.
+fn seconds_until(time: SystemTime) -> i64 {
+    let seconds =
+        |time: SystemTime| time.duration_since(SystemTime::UNIX_EPOCH).unwrap_or_default().as_secs();
+    seconds(time).wrapping_sub(seconds(SystemTime::now())).cast_signed()
+}
+
+fn node_id(id: u64) -> Result<NodeId> {
+    NodeId::checked(id).ok_or_else(|| {
+        ApiError::invalid_argument(
+            format!("invalid node id {id}"),
+            "node ids start at 1; `GET /v1/cluster` lists them",
+        )
+        .with_hint_code(HintCode::ClusterStatus)
+    })
+}

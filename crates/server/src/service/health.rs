@@ -1,0 +1,118 @@
+//! Liveness (must the node be restarted?) and readiness (can it serve requests?). Neither needs
+//! credentials.
+
+use std::time::Duration;
+
+use quorate_api::cluster::{Health, HealthCheck};
+use quorate_api::diagnosis::{self, FindingCode};
+use quorate_api::problem::{HintCode, ProblemCode};
+
+use super::Service;
+use crate::error::{ApiError, Result};
+
+const CHECK_TIMEOUT: Duration = Duration::from_secs(1);
+/// The node is not ready while more entries than this wait to be written.
+const MAX_UNPERSISTED_ENTRIES: u64 = 100_000;
+
+impl Service {
+    /// Fails only if the node must be restarted. `exclude` is a comma-separated list of checks.
+    pub(crate) async fn liveness(&self, exclude: &str) -> Result<Health> {
+        report(vec![self.check_loop().await], exclude)
+    }
+
+    /// Fails while requests to this node would wait or fail.
+    pub(crate) async fn readiness(&self, exclude: &str) -> Result<Health> {
+        let (event_loop, applied) = tokio::join!(self.check_loop(), self.check_applied());
+        let status = self.node.status();
+        let findings = diagnosis::of_member(&self.member(&status, status.commit_index));
+        let unless = |codes: &[FindingCode], passed: HealthCheck| match findings
+            .iter()
+            .find(|finding| codes.contains(&finding.code))
+        {
+            Some(finding) => fail(&passed.name, finding.what.clone()),
+            None => passed,
+        };
+        let leader = match status.leader {
+            Some(leader) => pass("leader", format!("node {leader} is the leader")),
+            None => fail("leader", "no leader is known"),
+        };
+        // Write errors other than a full disk stop the node, which the first check reports.
+        let unpersisted = status.last_index.saturating_sub(status.persisted_index);
+        let fsync_us = status.fsync_latency.map_or(0, |latency| latency.p99.as_micros());
+        let disk = HealthCheck {
+            ok: unpersisted <= MAX_UNPERSISTED_ENTRIES,
+            ..pass(
+                "disk",
+                format!(
+                    "{unpersisted} entries are waiting to be written; p99 fsync latency is {fsync_us} µs"
+                ),
+            )
+        };
+        let checks = vec![
+            event_loop,
+            unless(&[FindingCode::Removed], pass("member", "this node is a member of the cluster")),
+            unless(&[FindingCode::Bootstrapping], leader),
+            applied,
+            unless(&[FindingCode::DiskFull], disk),
+            unless(&[FindingCode::Damaged, FindingCode::Rejoining], pass("damage", "no data needs repair")),
+        ];
+        report(checks, exclude)
+    }
+
+    /// The event loop publishes its status several times a second, even without peers.
+    async fn check_loop(&self) -> HealthCheck {
+        let mut is_update = false;
+        let next_status = self.node.wait(move |_| std::mem::replace(&mut is_update, true));
+        match tokio::time::timeout(CHECK_TIMEOUT, next_status).await {
+            Ok(Ok(_)) => pass("loop", "the event loop is running"),
+            Ok(Err(_)) => fail("loop", "the node has stopped"),
+            Err(_) => fail("loop", format!("the event loop did not respond within {CHECK_TIMEOUT:?}")),
+        }
+    }
+
+    /// A linearizable read succeeds only if a quorum confirms the leader and this node keeps up.
+    async fn check_applied(&self) -> HealthCheck {
+        let read = tokio::time::timeout(CHECK_TIMEOUT, self.node.read(|_| ())).await;
+        let progress = self.node.inspect(|status| {
+            format!("applied {} of {} committed entries", status.applied_index, status.commit_index)
+        });
+        match read {
+            Ok(Ok(())) => pass("applied", progress),
+            Ok(Err(error)) => fail("applied", format!("{error} ({progress})")),
+            Err(_) => fail(
+                "applied",
+                format!("a linearizable read took longer than {CHECK_TIMEOUT:?} ({progress})"),
+            ),
+        }
+    }
+}
+
+fn report(mut checks: Vec<HealthCheck>, exclude: &str) -> Result<Health> {
+    let names: Vec<&str> = checks.iter().map(|check| check.name.as_str()).collect();
+    if let Some(unknown) = exclude.split(',').find(|name| !name.is_empty() && !names.contains(name)) {
+        let detail = format!("invalid value {unknown:?} for the parameter exclude");
+        return Err(ApiError::invalid_argument(detail, format!("the checks are: {}", names.join(", "))));
+    }
+    checks.retain(|check| exclude.split(',').all(|name| name != check.name));
+    if checks.iter().all(|check| check.ok) {
+        return Ok(Health { ok: true, checks });
+    }
+    checks.retain(|check| !check.ok);
+    let details: Vec<String> =
+        checks.iter().map(|check| format!("{}: {}", check.name, check.detail)).collect();
+    let mut error = ApiError::new(
+        ProblemCode::NotReady,
+        details.join("; "),
+        "`GET /v1/cluster` on any node shows the whole cluster",
+    );
+    error.0.checks = checks;
+    Err(error.with_hint_code(HintCode::ClusterStatus))
+}
+
+fn pass(name: &str, detail: impl Into<String>) -> HealthCheck {
+    HealthCheck { name: name.to_owned(), ok: true, detail: detail.into() }
+}
+
+fn fail(name: &str, detail: impl Into<String>) -> HealthCheck {
+    HealthCheck { ok: false, ..pass(name, detail) }
+}

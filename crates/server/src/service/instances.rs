@@ -1,0 +1,175 @@
+//! Creating, reading, listing and deleting instances.
+
+use quorate::RequestId;
+use quorate_api::access::Role;
+use quorate_api::history::HistoryPage;
+use quorate_api::instance::{Count, CreateInstance, Instance, ListPage};
+use quorate_api::outcome::Outcome;
+use quorate_api::take::Deletion;
+use quorate_machine::{Command, Filter, Hash, Reply};
+use serde_json::Value;
+
+use super::context::parse_duration;
+use super::read::{decode_cursor, encode_cursor, page_len};
+use super::{Page, Read, RequestContext, Service};
+use crate::error::{ApiError, Result};
+use crate::feed::decode_record;
+
+/// Selects instances for a list. An instance must match all fields that are set.
+pub(crate) struct InstanceFilter {
+    pub(crate) state: Option<String>,
+    /// The minimum time in the current state, such as `1h`.
+    pub(crate) older_than: Option<String>,
+    /// An expression, such as `ctx.amount > 100`.
+    pub(crate) condition: Option<String>,
+}
+
+impl Service {
+    pub(crate) async fn create_instance(
+        &self,
+        context: &RequestContext,
+        machine: String,
+        request: CreateInstance,
+    ) -> Result<Outcome> {
+        self.authorize_machine(context, Role::Proposer, &machine)?;
+        let options = context.write_options()?;
+        let id = request.id.map_or_else(|| generate_id(&machine, options.request_id.as_ref()), Ok)?;
+        let fields = request.context.filter(|fields| !fields.is_empty());
+        let command =
+            Command::Create { machine, id, context: fields.map(|fields| Value::Object(fields).to_string()) };
+        self.record_outcome(self.execute(options, command).await?)
+    }
+
+    pub(crate) async fn get_instance(
+        &self,
+        context: &RequestContext,
+        machine: String,
+        id: String,
+    ) -> Result<Read<Instance>> {
+        self.authorize_machine(context, Role::Reader, &machine)?;
+        self.read(context, move |registry, _| registry.instance(&machine, &id)).await
+    }
+
+    pub(crate) async fn list_instances(
+        &self,
+        context: &RequestContext,
+        machine: String,
+        filter: InstanceFilter,
+        page: Page,
+    ) -> Result<Read<ListPage>> {
+        self.authorize_machine(context, Role::Reader, &machine)?;
+        let (limit, after) = (page_len(page.limit)?, decode_cursor(page.cursor)?);
+        let InstanceFilter { state, older_than, condition } = filter;
+        let min_age = older_than.map(|text| parse_duration("older_than", &text)).transpose()?;
+        let min_age_ms = min_age.map(|age| u64::try_from(age.as_millis()).unwrap_or(u64::MAX));
+        let query = move |registry: &quorate_machine::Registry, now_ms: u64| {
+            let before_ms = min_age_ms.map(|age_ms| now_ms.saturating_sub(age_ms));
+            let filter = Filter { state, before_ms, condition, now_ms };
+            let (instances, next) = registry.list(&machine, &filter, limit, after.as_deref())?;
+            Ok(ListPage { machine, instances, cursor: encode_cursor(next) })
+        };
+        self.scan(context, query).await
+    }
+
+    pub(crate) async fn count_instances(
+        &self,
+        context: &RequestContext,
+        machine: String,
+    ) -> Result<Read<Count>> {
+        self.authorize_machine(context, Role::Reader, &machine)?;
+        self.read(context, move |registry, _| registry.count(&machine)).await
+    }
+
+    /// Returns one page of an instance's history, starting at the revision `from`.
+    pub(crate) async fn get_history(
+        &self,
+        context: &RequestContext,
+        machine: String,
+        id: String,
+        from: Option<u64>,
+        limit: Option<i64>,
+    ) -> Result<Read<HistoryPage>> {
+        self.authorize_machine(context, Role::Reader, &machine)?;
+        let limit = page_len(limit)?;
+        // Decode the records here, so that the thread that applies commands does not have to.
+        self.scan(context, move |registry, _| registry.history(&machine, &id, from, limit)).await?.try_map(
+            |page| {
+                let HistoryPage { machine, id, records, oldest_revision, rejections_forgotten, next } = page;
+                let records = records.into_iter().map(decode_record).collect::<Result<_>>()?;
+                Ok(HistoryPage { machine, id, records, oldest_revision, rejections_forgotten, next })
+            },
+        )
+    }
+
+    /// Deletes an instance with its history. With a `force_reason`, an operator may delete an instance
+    /// that is not in a final state.
+    pub(crate) async fn delete_instance(
+        &self,
+        context: &RequestContext,
+        machine: String,
+        id: String,
+        force_reason: Option<String>,
+    ) -> Result<Deletion> {
+        self.authorize_machine(context, Role::Proposer, &machine)?;
+        if let Some(reason) = &force_reason {
+            self.authorize_force(context, &machine, reason)?;
+        }
+        let command = Command::Delete { machine, id, force: force_reason.is_some() };
+        let deleted =
+            match self.execute(context.write_options()?, command).await?.map(|proposed| proposed.reply) {
+                Ok(Reply::Deleted(deleted)) => deleted,
+                Ok(_) => return Err(ApiError::unexpected_reply()),
+                Err(rejection) => return Ok(Deletion::Rejected(rejection)),
+            };
+        if let Some(reason) = force_reason {
+            let (machine, id, state) = (&deleted.machine, &deleted.id, &deleted.state);
+            let by = context.caller.as_ref().map(|caller| &*caller.name);
+            tracing::warn!(target: "audit", machine, id, state, by, reason, "an instance was deleted by force");
+        }
+        Ok(Deletion::Deleted(deleted))
+    }
+
+    /// A change that bypasses the definition needs an operator and a reason.
+    pub(super) fn authorize_force(
+        &self,
+        context: &RequestContext,
+        machine: &str,
+        reason: &str,
+    ) -> Result<()> {
+        self.authorize_machine(context, Role::Operator, machine)?;
+        if reason.trim().is_empty() {
+            let hint = "give a reason, so that others can see later why the change was forced";
+            return Err(ApiError::invalid_argument("a forced change requires a reason", hint));
+        }
+        Ok(())
+    }
+}
+
+/// Generates an instance id. It is derived from the request id if there is one, because a retry must
+/// propose the same command.
+fn generate_id(machine: &str, request_id: Option<&RequestId>) -> Result<String> {
+    let mut bytes = [0; 16];
+    match request_id {
+        None => getrandom::fill(&mut bytes).map_err(ApiError::internal)?,
+        Some(RequestId::Key(key)) => bytes = Hash::of(&[machine.as_bytes(), &[0, 0], key]).first(),
+        Some(RequestId::Session { session, sequence, .. }) => {
+            bytes = Hash::of(&[machine.as_bytes(), &[0, 1], &session.to_be_bytes(), &sequence.to_be_bytes()])
+                .first();
+        }
+    }
+    Ok(hex::encode(bytes))
+}
+
+#[cfg(test)]
+mod tests {
+    use quorate::RequestId;
+
+    /// A retry may reach a node that runs a newer version, which must generate the same id.
+    #[test]
+    fn generated_ids_are_stable() {
+        let generate = |request_id| super::generate_id("door", Some(&request_id)).unwrap();
+        assert_eq!(generate(RequestId::Key("k".into())), "13149a4bd436f377785ad5f637d0d10a");
+        let session = RequestId::Session { session: 7, sequence: 3, acknowledged: 2 };
+        assert_eq!(generate(session), "3758d2a87e57a9706cea362c8c7b73ca");
+    }
+}

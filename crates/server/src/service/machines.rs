@@ -1,0 +1,257 @@
+//! Machine definitions, their diagrams, and the migration of instances between versions.
+
+use bytes::Bytes;
+use quorate_api::access::Role;
+use quorate_api::definition::{DefinitionApplied, MachineDefinition, MachineList};
+use quorate_api::migration::{MigrationBatch, MigrationFailure, MigrationPlan};
+use quorate_api::outcome::RejectionCode;
+use quorate_api::problem::{HintCode, ProblemCode};
+use quorate_api::take::{DeletedMachine, Deletion};
+use quorate_machine::{
+    BUILT_IN, Command, DefineOutcome, Defined, Definition, Format, Migrated, Reply, diagram,
+};
+
+use super::read::{decode_cursor, encode_cursor, page_len};
+use super::{Page, Read, RequestContext, Service};
+use crate::error::{ApiError, Result};
+
+#[derive(Copy, Clone, PartialEq, Eq, Debug, Default, serde::Deserialize, utoipa::ToSchema)]
+#[serde(rename_all = "snake_case")]
+pub(crate) enum DiagramFormat {
+    #[default]
+    Text,
+    Svg,
+    Mermaid,
+}
+
+impl Service {
+    /// Checks a definition and adds it as a version of `machine`.
+    pub(crate) async fn define_machine(
+        &self,
+        context: &RequestContext,
+        machine: String,
+        source: Bytes,
+        format: Format,
+    ) -> Result<DefinitionApplied> {
+        self.authorize_machine(context, Role::Definer, &machine)?;
+        let (permit, name) = (self.acquire(context, &self.parses).await?, machine.clone());
+        let parse = move || {
+            let checked = quorate_machine::parse_bytes(&source, format);
+            let source = String::from_utf8_lossy(&source);
+            let [errors, warnings] = [checked.errors, checked.warnings].map(|list| {
+                list.iter().map(|diagnostic| diagnostic.to_api(&name, &source)).collect::<Vec<_>>()
+            });
+            (checked.definition, errors, warnings)
+        };
+        let parsed = tokio::task::spawn_blocking(move || permit.run(parse)).await;
+        let (definition, errors, warnings) = parsed.map_err(ApiError::internal)?;
+        let Some(definition) = definition else {
+            let mut error = ApiError::new(
+                ProblemCode::InvalidDefinition,
+                format!(
+                    "the definition has {} error{}",
+                    errors.len(),
+                    if errors.len() == 1 { "" } else { "s" }
+                ),
+                "fix the listed errors; `quorate check FILE` finds them without a server",
+            );
+            error.0.errors = errors;
+            return Err(error);
+        };
+        check_name(&machine, &definition)?;
+
+        let command = Command::Define {
+            canonical_json: definition.canonical_json().to_owned(),
+            hash: definition.hash(),
+        };
+        let Reply::Defined(defined) = self.execute_admin(context, command).await? else {
+            return Err(ApiError::unexpected_reply());
+        };
+        let created = was_created(&defined)?;
+        let Defined { machine, version, hash, index, term, .. } = defined;
+        Ok(DefinitionApplied { machine, version, hash: hash.to_string(), created, index, term, warnings })
+    }
+
+    /// Lists the machines that the caller may read.
+    pub(crate) async fn list_machines(
+        &self,
+        context: &RequestContext,
+        page: Page,
+    ) -> Result<Read<MachineList>> {
+        self.authorize(context, Role::Reader)?;
+        let (limit, after) = (page_len(page.limit)?, decode_cursor(page.cursor)?);
+        let read = self
+            .scan(context, move |registry, _| Ok(registry.machines_page(limit, after.as_deref())))
+            .await?;
+        Ok(read.map(|(mut machines, next)| {
+            machines.retain(|summary| context.has_role(Role::Reader, &summary.machine));
+            MachineList { machines, cursor: encode_cursor(next) }
+        }))
+    }
+
+    /// Returns a definition, by default the latest version.
+    pub(crate) async fn get_machine(
+        &self,
+        context: &RequestContext,
+        machine: String,
+        version: Option<u64>,
+    ) -> Result<Read<MachineDefinition>> {
+        self.authorize_machine(context, Role::Reader, &machine)?;
+        self.read(context, move |registry, _| registry.definition(&machine, version)).await?.try_map(
+            |definition| {
+                Ok(MachineDefinition {
+                    machine: definition.name().to_owned(),
+                    version: definition.version(),
+                    hash: definition.hash().to_string(),
+                    definition: serde_json::from_str(definition.canonical_json())
+                        .map_err(ApiError::internal)?,
+                })
+            },
+        )
+    }
+
+    /// Deletes a machine that has no instances.
+    pub(crate) async fn delete_machine(
+        &self,
+        context: &RequestContext,
+        machine: String,
+    ) -> Result<Deletion<DeletedMachine>> {
+        self.authorize_machine(context, Role::Definer, &machine)?;
+        let result =
+            self.execute(context.write_options()?, Command::Drop { machine: machine.clone() }).await?;
+        match result.map(|proposed| proposed.reply) {
+            Ok(Reply::Dropped { index, term }) => {
+                Ok(Deletion::Deleted(DeletedMachine { machine, index, term }))
+            }
+            Ok(_) => Err(ApiError::unexpected_reply()),
+            Err(rejection) => Ok(Deletion::Rejected(rejection)),
+        }
+    }
+
+    /// Draws a machine with the number of instances in each state.
+    pub(crate) async fn draw_machine(
+        &self,
+        context: &RequestContext,
+        machine: String,
+        version: Option<u64>,
+        format: DiagramFormat,
+    ) -> Result<Read<String>> {
+        self.authorize_machine(context, Role::Reader, &machine)?;
+        let read = self.read(context, move |registry, _| {
+            let definition = registry.definition(&machine, version)?;
+            let counts = registry.count_version(&machine, definition.version())?;
+            Ok((definition, registry.count(&machine)?.total - counts.total, counts.states))
+        });
+        Ok(read.await?.map(|(definition, others, counts)| match format {
+            DiagramFormat::Svg => diagram::svg(&definition, &counts),
+            DiagramFormat::Mermaid => diagram::mermaid(&definition, &counts),
+            DiagramFormat::Text if others == 0 => diagram::text(&definition, &counts),
+            DiagramFormat::Text => {
+                format!(
+                    "{}\n{others} more instances use other versions\n",
+                    diagram::text(&definition, &counts)
+                )
+            }
+        }))
+    }
+
+    /// Shows what [`Service::migrate`] would do.
+    pub(crate) async fn plan_migration(
+        &self,
+        context: &RequestContext,
+        machine: String,
+    ) -> Result<Read<MigrationPlan>> {
+        self.authorize_machine(context, Role::Reader, &machine)?;
+        self.read(context, move |registry, now_ms| registry.migration(&machine, now_ms)).await
+    }
+
+    /// Migrates one batch of instances to the latest version.
+    pub(crate) async fn migrate(
+        &self,
+        context: &RequestContext,
+        machine: String,
+        cursor: Option<String>,
+    ) -> Result<MigrationBatch> {
+        self.authorize_machine(context, Role::Definer, &machine)?;
+        let command = Command::Migrate { machine, after: decode_cursor(cursor)? };
+        let reply = self.execute_admin(context, command).await?;
+        // A `MigrationBatch` has no outcome that could report a rejection.
+        if let Reply::Rejected(rejected) = reply {
+            let rejection = self.describe(rejected).await;
+            if rejection.code != RejectionCode::MachineNotFound {
+                return Err(ApiError::refused(rejection.detail, "check the machine and the cursor"));
+            }
+            let hint = "`GET /v1/machines` lists all machines";
+            let error = ApiError::new(ProblemCode::MachineNotFound, rejection.detail, hint);
+            return Err(error.with_hint_code(HintCode::ListMachines));
+        }
+        let Reply::Migrated(Migrated { version, moved, failed, failure, next, index, term }) = reply else {
+            return Err(ApiError::unexpected_reply());
+        };
+        let failure = match failure {
+            Some((id, rejected)) => Some(MigrationFailure { id, rejection: self.describe(rejected).await }),
+            None => None,
+        };
+        Ok(MigrationBatch { version, moved, failed, failure, cursor: encode_cursor(next), index, term })
+    }
+}
+
+fn check_name(machine: &str, definition: &Definition) -> Result<()> {
+    let name = definition.name();
+    // The caller may have sent the wrong file, and was authorized only for `machine`.
+    if name != machine {
+        return Err(ApiError::invalid_argument(
+            format!("the request is for machine {machine:?}, but the definition is for {name:?}"),
+            format!("send it to /v1/machines/{name}"),
+        ));
+    }
+    if name == BUILT_IN && definition.version() > 1 {
+        let detail = format!("the machine {BUILT_IN} is built in and cannot be changed");
+        return Err(ApiError::refused(detail, "choose another name for your machine"));
+    }
+    Ok(())
+}
+
+/// Whether the version is new. Fails if the definition was refused.
+fn was_created(defined: &Defined) -> Result<bool> {
+    let Defined { outcome, machine, version, .. } = defined;
+    let (code, detail, hint) = match outcome {
+        DefineOutcome::New => return Ok(true),
+        DefineOutcome::Unchanged => return Ok(false),
+        DefineOutcome::VersionTaken { hash } => (
+            ProblemCode::VersionConflict,
+            format!(
+                "version {version} of machine {machine:?} already exists with different content (hash {hash})"
+            ),
+            format!("versions are immutable: set the version to {} or higher", version.saturating_add(1)),
+        ),
+        DefineOutcome::NotNewer { latest } => (
+            ProblemCode::VersionConflict,
+            format!(
+                "machine {machine:?} is already at version {latest}, but the definition has version {version}"
+            ),
+            format!("set the version to {} or higher", latest.saturating_add(1)),
+        ),
+        DefineOutcome::UnknownOldState { state, version } => (
+            ProblemCode::InvalidDefinition,
+            format!("`migrate.states` renames {state:?}, which is not a state of version {version}"),
+            format!("`quorate machine show {machine} --version {version}` shows its states"),
+        ),
+        DefineOutcome::LimitReached { max_definitions } => (
+            ProblemCode::LimitReached,
+            format!("the cluster has reached its limit of {max_definitions} definitions"),
+            "delete machines that are no longer used".to_owned(),
+        ),
+        DefineOutcome::Full { max_bytes } => (
+            ProblemCode::LimitReached,
+            format!("instances and definitions have reached their memory limit of {max_bytes} bytes"),
+            "delete instances in final states; `retain` does this automatically".to_owned(),
+        ),
+        DefineOutcome::HashMismatch { .. } | DefineOutcome::Invalid => (
+            ProblemCode::InvalidDefinition,
+            "the leader refused a definition that is valid on this node".to_owned(),
+            "the nodes run different versions of Quorate: finish the upgrade first".to_owned(),
+        ),
+    };
+    Err(ApiError::new(code, detail, hint))
+}

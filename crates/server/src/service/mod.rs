@@ -1,0 +1,148 @@
+//! The operations of the server: one typed method of [`Service`] for each, starting with its
+//! authorization check. The HTTP handlers and gRPC methods only convert types and call these.
+//!
+//! Operations:
+//!
+//! - `machines`: definitions, diagrams and migrations
+//! - `instances`: create, read, list and delete instances
+//! - `proposals`: single and signed proposals, transactions and sessions
+//! - `batch`: many independent proposals in one request
+//! - `take`: job queues
+//! - `watch`, `webhooks`: the change feed
+//! - `cluster`: status, membership and leadership
+//! - `principals`: tokens, roles and signing keys
+//! - `admin`: backups, settings, log level and metrics
+//! - `health`: liveness and readiness
+//!
+//! What they share:
+//!
+//! - `context`: the caller and the options of a request, and the role checks
+//! - `read`, `write`: reading the state and proposing commands
+//! - `interrupt`: ending requests that wait or stream
+
+mod admin;
+mod batch;
+mod cluster;
+mod context;
+mod health;
+mod instances;
+mod interrupt;
+mod machines;
+mod principals;
+mod proposals;
+mod read;
+mod take;
+mod watch;
+mod webhooks;
+mod write;
+
+use std::sync::Arc;
+
+use futures_util::stream::BoxStream;
+use quorate::Node;
+use quorate_api::cluster::SettingValue;
+use quorate_machine::{Principals, Registry};
+use tokio_util::sync::CancellationToken;
+
+pub(crate) use self::batch::BatchLine;
+pub(crate) use self::context::{RequestContext, WriteMetadata, parse_json, parse_request_id};
+pub(crate) use self::instances::InstanceFilter;
+pub(crate) use self::interrupt::Interrupt;
+pub(crate) use self::machines::DiagramFormat;
+pub(crate) use self::read::{Consistency, Page, Read};
+pub(crate) use self::take::TakeOptions;
+pub(crate) use self::watch::{WatchItem, parse_position};
+use crate::auth::{AuditLog, Authenticator};
+use crate::config::{LimitSettings, MemberSettings, ServerConfig, TimeoutSettings};
+use crate::error::Result;
+use crate::feed::Feed;
+use crate::net::quota::{FairSemaphore, Quota};
+use crate::telemetry::Telemetry;
+
+/// Lists and histories run on the thread that applies commands, so only a few may queue there.
+const MAX_CONCURRENT_SCANS: usize = 4;
+/// Parsing a large definition occupies a core.
+const MAX_CONCURRENT_PARSES: usize = 2;
+
+/// A handle to the operations of a server. Cloning it is cheap.
+#[derive(Clone)]
+pub(crate) struct Service(Arc<ServiceState>);
+
+pub(crate) struct ServiceState {
+    pub(crate) node: Node<Registry>,
+    pub(crate) auth: Authenticator,
+    pub(crate) audit: AuditLog,
+    pub(crate) feed: Arc<Feed>,
+    pub(crate) telemetry: Arc<Telemetry>,
+    pub(crate) limits: LimitSettings,
+    pub(crate) timeouts: TimeoutSettings,
+    /// Cancelled when the server begins to shut down.
+    pub(crate) stopping: CancellationToken,
+    /// The memory for requests and unread responses, in bytes.
+    pub(crate) memory: Arc<Quota>,
+    /// The requests whose handler is running.
+    pub(crate) requests: Arc<Quota>,
+    /// The requests that wait or stream.
+    waiting_requests: Arc<Quota>,
+    /// The node's capacity for pending proposals, in bytes.
+    pending_proposals: Arc<Quota>,
+    pub(crate) scans: FairSemaphore,
+    parses: FairSemaphore,
+    interrupts: interrupt::Interrupts,
+    take_queues: take::TakeQueues,
+    members: Vec<MemberSettings>,
+    /// All settings, with secrets masked.
+    settings: Vec<SettingValue>,
+}
+
+/// A streamed result. The transport must end it when `interrupt` fires.
+pub(crate) struct Subscription<T> {
+    pub(crate) interrupt: Interrupt,
+    /// Ends after the first error.
+    pub(crate) items: BoxStream<'static, Result<T>>,
+}
+
+impl Service {
+    /// Creates the service and starts its background task, which runs until `stopping` is cancelled.
+    pub(crate) fn start(
+        node: Node<Registry>,
+        principals: tokio::sync::watch::Receiver<Principals>,
+        config: &ServerConfig,
+    ) -> Service {
+        let service = Service(Arc::new(ServiceState {
+            auth: Authenticator::new(node.clone(), principals.clone(), config.access.operators.clone()),
+            audit: AuditLog::default(),
+            feed: Feed::new(node.clone()),
+            telemetry: Arc::new(Telemetry::new(&node)),
+            node,
+            limits: config.limits.clone(),
+            timeouts: config.timeouts.clone(),
+            stopping: CancellationToken::new(),
+            memory: Quota::new(config.limits.max_http_bytes),
+            requests: Quota::new(config.limits.max_requests),
+            waiting_requests: Quota::new(config.limits.max_waiting_requests),
+            pending_proposals: Quota::new(config.limits.max_pending_bytes),
+            scans: FairSemaphore::new(MAX_CONCURRENT_SCANS),
+            parses: FairSemaphore::new(MAX_CONCURRENT_PARSES),
+            interrupts: interrupt::Interrupts::default(),
+            take_queues: take::TakeQueues::default(),
+            members: config.cluster.members.clone(),
+            settings: config.dump().into_iter().map(SettingValue::from).collect(),
+        }));
+        service.spawn(interrupt::monitor(service.clone(), principals));
+        service
+    }
+
+    /// Runs `task` in the background until the server shuts down.
+    pub(crate) fn spawn(&self, task: impl Future<Output = ()> + Send + 'static) {
+        tokio::spawn(self.stopping.clone().run_until_cancelled_owned(task));
+    }
+}
+
+impl std::ops::Deref for Service {
+    type Target = ServiceState;
+
+    fn deref(&self) -> &ServiceState {
+        &self.0
+    }
+}

@@ -1,0 +1,177 @@
+//! Managing principals: their tokens, roles and signing keys.
+
+use quorate_api::access::{Access, AddPrincipal, Grant, PrincipalChanged, PrincipalList, PrincipalRow, Role};
+use quorate_api::problem::ProblemCode;
+use quorate_api::signed::{AddKey, from_hex};
+use quorate_machine::{AccessChange, Command, Hash, Principal, PublicKey, Reply, Requester, TableOutcome};
+
+use super::{Read, RequestContext, Service};
+use crate::error::{ApiError, Result};
+
+impl Service {
+    /// Returns the caller's own name and roles.
+    pub(crate) fn get_access(&self, context: &RequestContext) -> Result<Access> {
+        self.authorize_diagnosis(context)?;
+        Ok(match &context.caller {
+            Some(caller) => Access { name: Some(caller.name.to_string()), roles: role_names(&caller.grants) },
+            None => Access { name: None, roles: role_names(&[Grant::operator()]) },
+        })
+    }
+
+    /// Lists the principals, without their tokens or the hashes of those.
+    pub(crate) async fn list_principals(&self, context: &RequestContext) -> Result<Read<PrincipalList>> {
+        self.authorize(context, Role::Operator)?;
+        Ok(self.read(context, |registry, _| Ok(registry.principals())).await?.map(|table| {
+            let rows = table.iter().map(|(name, principal)| PrincipalRow {
+                name: name.to_owned(),
+                by: if principal.token.is_some() { "token" } else { "certificate" }.to_owned(),
+                roles: role_names(&principal.grants),
+                public_key: principal.key.as_ref().map(|key| hex::encode(key.bytes)),
+            });
+            PrincipalList { principals: rows.collect() }
+        }))
+    }
+
+    pub(crate) async fn add_principal(
+        &self,
+        context: &RequestContext,
+        name: String,
+        request: AddPrincipal,
+    ) -> Result<PrincipalChanged> {
+        self.authorize_operator(context, &name)?;
+        if context.caller.is_none() {
+            return Err(ApiError::refused(
+                "this node has no certificates, so it does not authenticate clients and tokens have no effect",
+                "start all nodes with certificates first; see `quorate cert`",
+            ));
+        }
+        if self.auth.is_static_operator(&name) {
+            return Err(ApiError::refused(
+                format!("{name} is already an operator through the setting access.operators"),
+                "choose another name, or remove this one from access.operators on all nodes",
+            ));
+        }
+        let grants = request.roles.iter().map(|role| role.parse::<Grant>()).collect::<Result<_, _>>();
+        let grants = grants.map_err(|error| {
+            ApiError::invalid_argument(error.to_string(), "use ROLE or ROLE:PREFIX, such as reader:order")
+        })?;
+        let token = request.token_sha256.as_deref().map(parse_token_hash).transpose()?;
+        let change =
+            AccessChange::Add { name: name.clone(), principal: Principal { token, grants, key: None } };
+        self.change_principal(context, name, change).await
+    }
+
+    pub(crate) async fn revoke_principal(
+        &self,
+        context: &RequestContext,
+        name: String,
+    ) -> Result<PrincipalChanged> {
+        self.authorize_operator(context, &name)?;
+        self.change_principal(context, name.clone(), AccessChange::Revoke { name }).await
+    }
+
+    /// Sets the public key with which a principal signs proposals.
+    pub(crate) async fn add_key(
+        &self,
+        context: &RequestContext,
+        name: String,
+        request: AddKey,
+    ) -> Result<PrincipalChanged> {
+        self.authorize_operator(context, &name)?;
+        let bytes = from_hex(&request.public_key).ok_or_else(|| {
+            let hint = "send the 32 bytes of an Ed25519 key as 64 lower-case hex digits";
+            ApiError::invalid_argument("invalid `public_key`", hint)
+        })?;
+        let key = Some(PublicKey { bytes, cluster: self.cluster_id()? });
+        self.change_principal(context, name.clone(), AccessChange::Key { name, key }).await
+    }
+
+    pub(crate) async fn revoke_key(
+        &self,
+        context: &RequestContext,
+        name: String,
+    ) -> Result<PrincipalChanged> {
+        self.authorize_operator(context, &name)?;
+        self.change_principal(context, name.clone(), AccessChange::Key { name, key: None }).await
+    }
+
+    /// Proposes a change and returns once it is in effect on every node.
+    async fn change_principal(
+        &self,
+        context: &RequestContext,
+        name: String,
+        change: AccessChange,
+    ) -> Result<PrincipalChanged> {
+        let is_key = matches!(change, AccessChange::Key { .. });
+        // The state machine checks the requester again, because concurrent changes may revoke it.
+        let caller = context.caller.as_deref().filter(|caller| self.auth.is_in_table(caller));
+        let requester = Requester {
+            name: caller.map(|caller| caller.name.to_string()),
+            token: caller.and_then(|caller| caller.token),
+            has_static_operator: self.auth.has_static_operators(),
+        };
+        let Reply::Table(changed) =
+            self.execute_admin(context, Command::AccessBy { change, requester }).await?
+        else {
+            return Err(ApiError::unexpected_reply());
+        };
+        Err(match changed.outcome {
+            TableOutcome::Done => {
+                self.auth.wait_for_propagation(changed.index).await;
+                return Ok(PrincipalChanged { name, cluster: self.cluster_id()? });
+            }
+            TableOutcome::AlreadyExists if is_key => ApiError::refused(
+                format!("{name} already has a different key"),
+                format!("run `quorate key revoke {name}` first"),
+            ),
+            TableOutcome::AlreadyExists => ApiError::refused(
+                format!("a principal with the name {name} or with this token already exists"),
+                format!("choose another name, or run `quorate token revoke {name}` first"),
+            ),
+            TableOutcome::Unknown => ApiError::refused(
+                format!("there is no principal {name}"),
+                "`quorate token list` lists all principals",
+            ),
+            TableOutcome::LimitReached { max_len } => ApiError::new(
+                ProblemCode::LimitReached,
+                format!("the cluster has reached its limit of {max_len} principals"),
+                "revoke unused principals",
+            ),
+            TableOutcome::NoOperator => ApiError::refused(
+                "this change would leave the cluster with no operator",
+                first_operator_hint(context),
+            ),
+            TableOutcome::Lockout => {
+                ApiError::refused("this change would lock you out", first_operator_hint(context))
+            }
+            TableOutcome::Forbidden => ApiError::forbidden(
+                "you lost the operator role before this change was applied",
+                "ask an operator",
+            ),
+            TableOutcome::Invalid => ApiError::unexpected_reply(),
+        })
+    }
+}
+
+fn role_names(grants: &[Grant]) -> Vec<String> {
+    grants.iter().map(Grant::to_string).collect()
+}
+
+fn first_operator_hint(context: &RequestContext) -> String {
+    let name =
+        context.caller.as_ref().filter(|caller| !caller.is_node()).map_or("NAME", |caller| &caller.name);
+    format!(
+        "make yourself an operator first: run `quorate token create {name} --role operator --certificate`, or set \
+         access.operators"
+    )
+}
+
+fn parse_token_hash(text: &str) -> Result<Hash> {
+    // Do not echo the value: the caller may have sent the token itself.
+    hex::FromHex::from_hex(text).map(Hash).map_err(|_| {
+        ApiError::invalid_argument(
+            "`token_sha256` is not a SHA-256 hash",
+            "send 64 hex digits, as printed by `sha256sum`",
+        )
+    })
+}

@@ -1,0 +1,213 @@
+//! Single proposals, signed proposals, transactions, and the sessions that make retries safe.
+
+use quorate::{ProposeError, Step, StepKind};
+use quorate_api::access::Role;
+use quorate_api::batch::Mutation;
+use quorate_api::cluster::{OpenSession, SessionOpened};
+use quorate_api::header::{format_session, parse_session};
+use quorate_api::outcome::{self, Answer, ExplainStep};
+use quorate_api::problem::ProblemCode;
+use quorate_api::proposal::Propose;
+use quorate_api::signed::{SignedText, from_hex};
+use quorate_api::transaction::{Transaction, TransactionOutcome};
+use quorate_machine::{CheckError, Command, ProposeCommand, Reply, SignedProposal};
+use serde_json::Value;
+
+use super::write::{WriteOptions, accepted_outcome};
+use super::{RequestContext, Service, parse_json};
+use crate::error::{ApiError, Result};
+
+const SIGNING_HINT: &str =
+    "sign with `quorate propose --sign KEYFILE`, or see \"Signed proposals\" in docs/http.md";
+
+impl Service {
+    /// Proposes an event or a target state. With `explain`, the response lists the proposal's steps
+    /// through the cluster.
+    pub(crate) async fn propose(
+        &self,
+        context: &RequestContext,
+        machine: String,
+        id: String,
+        request: Propose,
+        explain: bool,
+    ) -> Result<Answer> {
+        self.authorize_machine(context, Role::Proposer, &machine)?;
+        if let Some(reason) = &request.force {
+            self.authorize_force(context, &machine, reason)?;
+        }
+        let command = propose_command(context, machine, id, request)?;
+        self.execute_proposal(context.write_options()?, command, explain).await
+    }
+
+    /// Verifies and proposes a signed text. Only the state machine checks its expiry, so a retry of
+    /// an applied proposal gets the original response even after the proposal has expired.
+    pub(crate) async fn propose_signed(
+        &self,
+        context: &RequestContext,
+        machine: String,
+        id: String,
+        text: &[u8],
+        signature: &str,
+        explain: bool,
+    ) -> Result<Answer> {
+        self.authorize_machine(context, Role::Proposer, &machine)?;
+        if context.write.request_id.is_some() || context.write.actor.is_some() {
+            return Err(ApiError::invalid_argument(
+                "the headers Idempotency-Key, Quorate-Request and Quorate-Actor are not signed",
+                "omit them: the signed text contains the key and the signer",
+            ));
+        }
+        let fields: SignedText = parse_json("signed text", text)?;
+        let signature = from_hex(signature).ok_or_else(|| {
+            let hint = "send the 64 bytes of an Ed25519 signature as 128 lower-case hex digits";
+            ApiError::invalid_argument("invalid Quorate-Signature", hint)
+        })?;
+        let signed = SignedProposal { text: String::from_utf8_lossy(text).into_owned(), signature };
+        let statement = signed.parse().map_err(|error| match error {
+            CheckError::Malformed { .. } => ApiError::invalid_argument(error.to_string(), SIGNING_HINT),
+            CheckError::TooLarge { .. } => {
+                ApiError::new(ProblemCode::TooLarge, error.to_string(), "send less data")
+            }
+        })?;
+
+        let forbidden = |detail| ApiError::forbidden(detail, SIGNING_HINT);
+        if (&fields.machine, &fields.id) != (&machine, &id) {
+            return Err(forbidden(format!("the proposal was signed for {}/{}", fields.machine, fields.id)));
+        }
+        if let Some(caller) = context.caller.as_ref().filter(|caller| *caller.name != fields.by) {
+            return Err(forbidden(format!(
+                "the proposal was signed by {} but sent by {}",
+                fields.by, caller.name
+            )));
+        }
+        signed
+            .verify(&statement, &self.auth.principals().await?)
+            .map_err(|error| forbidden(error.to_string()))?;
+
+        let mut options = context.write_options()?;
+        options.request_id = Some(statement.request_id());
+        self.execute_proposal(options, Command::Signed(signed), explain).await
+    }
+
+    async fn execute_proposal(
+        &self,
+        mut options: WriteOptions,
+        command: Command,
+        explain: bool,
+    ) -> Result<Answer> {
+        options.explain = explain;
+        let mut result = self.execute(options, command).await?;
+        let steps = result.as_mut().ok().and_then(|proposed| proposed.steps.take()).filter(|_| explain);
+        let explain = steps.map(|steps| steps.iter().map(explain_step).collect());
+        Ok(Answer { outcome: self.record_outcome(result)?, explain })
+    }
+
+    /// Applies all steps of a transaction, or none.
+    pub(crate) async fn transact(
+        &self,
+        context: &RequestContext,
+        request: Transaction,
+    ) -> Result<TransactionOutcome> {
+        self.authorize(context, Role::Proposer)?;
+        let steps = request.steps.into_iter().map(|step| self.mutation_command(context, step));
+        let command = Command::Transact(steps.collect::<Result<_>>()?);
+        let transacted =
+            match self.execute(context.write_options()?, command).await?.map(|proposed| proposed.reply) {
+                Ok(Reply::Transacted(transacted)) => transacted,
+                Ok(_) => return Err(ApiError::unexpected_reply()),
+                Err(rejection) => return Ok(TransactionOutcome::Rejected { step: None, rejection }),
+            };
+        let mut steps = Vec::with_capacity(transacted.replies.len());
+        for reply in transacted.replies {
+            if let Reply::Rejected(rejected) = reply {
+                let rejection = self.describe(rejected).await;
+                return Ok(TransactionOutcome::Rejected { step: transacted.failed, rejection });
+            }
+            steps.push(accepted_outcome(reply)?);
+        }
+        Ok(TransactionOutcome::Committed { steps })
+    }
+
+    /// Authorizes one step of a transaction or one line of a batch, and converts it to a command.
+    pub(super) fn mutation_command(&self, context: &RequestContext, mutation: Mutation) -> Result<Command> {
+        let Mutation { machine, id, event, to, context: fields, data, expect, key, request } = mutation;
+        self.authorize_machine(context, Role::Proposer, &machine)?;
+        if key.is_some() || request.is_some() {
+            let hint = "set one request id for the whole transaction";
+            return Err(ApiError::invalid_argument("a step cannot have `key` or `request`", hint));
+        }
+        if event.is_none() && to.is_none() {
+            if data.is_some() || expect.is_some() {
+                let detail =
+                    "without `event` or `to` this creates an instance, which takes no `data` or `expect`";
+                return Err(ApiError::invalid_argument(
+                    detail,
+                    "use `context` to set the fields of a new instance",
+                ));
+            }
+            return Ok(Command::Create {
+                machine,
+                id,
+                context: fields.map(|fields| Value::Object(fields).to_string()),
+            });
+        }
+        if fields.is_some() {
+            return Err(ApiError::invalid_argument(
+                "a proposal cannot have `context`",
+                "use `data` for its payload",
+            ));
+        }
+        propose_command(context, machine, id, Propose { event, to, force: None, data, expect })
+    }
+
+    /// Opens a session. Opening it again has no effect.
+    pub(crate) async fn open_session(
+        &self,
+        context: &RequestContext,
+        request: OpenSession,
+    ) -> Result<SessionOpened> {
+        self.authorize(context, Role::Proposer)?;
+        let session = parse_session(&request.id).map_err(|error| {
+            ApiError::invalid_argument(
+                format!("invalid `id`: {error}"),
+                "use 128 random bits as 32 hex digits",
+            )
+        })?;
+        let open = match &context.caller {
+            Some(caller) => self.node.open_session_for(caller.scope_session(session), caller.principal_id()),
+            None => self.node.open_session_for(session, Default::default()),
+        };
+        super::read::with_timeout(context.timeout, open).await.unwrap_or(Err(ProposeError::TimedOut))?;
+        Ok(SessionOpened { id: format_session(session) })
+    }
+}
+
+fn propose_command(
+    context: &RequestContext,
+    machine: String,
+    id: String,
+    request: Propose,
+) -> Result<Command> {
+    let roles = context.roles_for(&machine);
+    let command = ProposeCommand::from_request(machine, id, request).ok_or_else(|| {
+        ApiError::invalid_argument(
+            "a proposal needs exactly one of `event` and `to`; `force` requires `to` and excludes `data`",
+            r#"send {"event": "start"} or {"to": "Running"}"#,
+        )
+    })?;
+    Ok(Command::Propose(ProposeCommand { roles, ..command }))
+}
+
+fn explain_step(step: &Step) -> ExplainStep {
+    let kind = match &step.kind {
+        StepKind::Accepted => outcome::StepKind::Accepted,
+        StepKind::Forwarded { leader } => outcome::StepKind::Forwarded { leader: leader.get() },
+        StepKind::Appended { entry } => {
+            outcome::StepKind::Appended { index: entry.index.0, term: entry.term.0 }
+        }
+        StepKind::Acknowledged { by } => outcome::StepKind::Acknowledged { by: by.get() },
+        StepKind::Committed => outcome::StepKind::Committed,
+        StepKind::Applied => outcome::StepKind::Applied,
+    };
+    ExplainStep { node: step.node.get(), at_us: step.at_us, step: kind }
+}

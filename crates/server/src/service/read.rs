@@ -1,0 +1,166 @@
+//! Reading the replicated state, and paging through lists.
+
+use std::str::FromStr;
+use std::time::{Duration, SystemTime};
+
+use axum::http::{HeaderMap, HeaderName, HeaderValue};
+use quorate::{EntryId, ReadError};
+use quorate_api::header::{QUORATE_APPLIED, QUORATE_APPLIED_MS, QUORATE_CONTACT_MS};
+use quorate_api::problem::ProblemCode;
+use quorate_machine::{QueryError, Registry};
+
+use super::{RequestContext, Service};
+use crate::error::{ApiError, Result};
+use crate::net::quota::{FairPermit, FairSemaphore};
+
+const DEFAULT_PAGE_LEN: i64 = 100;
+const MAX_PAGE_LEN: i64 = 1_000;
+
+#[derive(Copy, Clone, PartialEq, Eq, Debug)]
+pub(crate) enum Consistency {
+    /// The read sees every write that any node acknowledged before it began.
+    Linearizable,
+    /// The read sees this node's state, which may be out of date.
+    Stale,
+}
+
+impl FromStr for Consistency {
+    type Err = ApiError;
+
+    fn from_str(text: &str) -> Result<Self> {
+        match text {
+            // Whether leases are used depends on the setting `reads.mode`, not on the request.
+            "linearizable" | "lease" => Ok(Consistency::Linearizable),
+            "stale" => Ok(Consistency::Stale),
+            _ => Err(ApiError::invalid_argument(
+                format!("invalid value {text:?} for the parameter consistency"),
+                "use linearizable (the default), or stale to read this node's local state",
+            )),
+        }
+    }
+}
+
+/// The result of a read.
+pub(crate) struct Read<T> {
+    pub(crate) value: T,
+    /// For a stale read, the response headers (or gRPC metadata) that say how old the state is.
+    pub(crate) headers: HeaderMap,
+}
+
+impl<T> Read<T> {
+    pub(crate) fn map<U>(self, convert: impl FnOnce(T) -> U) -> Read<U> {
+        Read { value: convert(self.value), headers: self.headers }
+    }
+
+    pub(super) fn try_map<U>(self, convert: impl FnOnce(T) -> Result<U>) -> Result<Read<U>> {
+        Ok(Read { value: convert(self.value)?, headers: self.headers })
+    }
+}
+
+/// Selects one page of a list.
+pub(crate) struct Page {
+    pub(crate) limit: Option<i64>,
+    pub(crate) cursor: Option<String>,
+}
+
+impl Service {
+    /// Runs `query` on the state, with the consistency and the timeout of the request. The query also
+    /// gets the current time in milliseconds since the Unix epoch.
+    pub(super) async fn read<T: Send + 'static>(
+        &self,
+        context: &RequestContext,
+        query: impl FnOnce(&Registry, u64) -> Result<T, QueryError> + Send + 'static,
+    ) -> Result<Read<T>> {
+        let read = async {
+            if context.consistency == Consistency::Linearizable {
+                return Ok(Read {
+                    value: self.node.read_with_time(query).await??,
+                    headers: HeaderMap::new(),
+                });
+            }
+            let stale = self.node.read_stale(move |registry| query(registry, now_ms())).await?;
+            if stale.applied == EntryId::ZERO {
+                return Err(ApiError::new(
+                    ProblemCode::NotReady,
+                    "this node has not loaded its data yet, because it has not heard from a leader",
+                    "start the other nodes, or try a node that has been running longer",
+                ));
+            }
+            let headers = [
+                (QUORATE_APPLIED, Some(stale.applied.to_string())),
+                (QUORATE_APPLIED_MS, Some(stale.timestamp_ms.to_string())),
+                (QUORATE_CONTACT_MS, stale.last_contact.map(|elapsed| elapsed.as_millis().to_string())),
+            ];
+            let header = |(name, value): (_, Option<String>)| {
+                Some((HeaderName::from_static(name), HeaderValue::try_from(value?).ok()?))
+            };
+            Ok(Read { value: stale.value?, headers: headers.into_iter().filter_map(header).collect() })
+        };
+        with_timeout(context.timeout, read).await.unwrap_or_else(|| Err(ReadError::TimedOut.into()))
+    }
+
+    /// Like [`Service::read`], for an expensive query. Only a few of these run at a time, so that they
+    /// cannot starve writes and small reads.
+    pub(super) async fn scan<T: Send + 'static>(
+        &self,
+        context: &RequestContext,
+        query: impl FnOnce(&Registry, u64) -> Result<T, QueryError> + Send + 'static,
+    ) -> Result<Read<T>> {
+        let permit = self.acquire(context, &self.scans).await?;
+        // The query owns the permit, because it still runs if the client goes away.
+        self.read(context, move |registry, now_ms| permit.run(|| query(registry, now_ms))).await
+    }
+
+    /// Takes a permit. If that means waiting, the request counts as waiting and can be interrupted.
+    pub(super) async fn acquire(
+        &self,
+        context: &RequestContext,
+        semaphore: &FairSemaphore,
+    ) -> Result<FairPermit> {
+        let mut acquire = std::pin::pin!(semaphore.acquire(context.client.clone()));
+        tokio::select! {
+            biased;
+            permit = &mut acquire => return Ok(permit),
+            () = std::future::ready(()) => {}
+        }
+        self.register_interrupt(context)?.guard(acquire).await
+    }
+}
+
+/// Validates the `limit` of a page.
+pub(super) fn page_len(limit: Option<i64>) -> Result<usize> {
+    let limit = limit.unwrap_or(DEFAULT_PAGE_LEN);
+    usize::try_from(limit).ok().filter(|_| (1..=MAX_PAGE_LEN).contains(&limit)).ok_or_else(|| {
+        ApiError::invalid_argument(
+            format!("invalid value {limit} for the parameter limit"),
+            format!("use a number from 1 to {MAX_PAGE_LEN}; each response says how to get the next page"),
+        )
+    })
+}
+
+/// Cursors are hex-encoded so that clients do not build them from names.
+pub(super) fn encode_cursor(after: Option<String>) -> Option<String> {
+    after.map(hex::encode)
+}
+
+pub(super) fn decode_cursor(cursor: Option<String>) -> Result<Option<String>> {
+    let Some(cursor) = cursor else { return Ok(None) };
+    let after = hex::decode(&cursor).ok().and_then(|bytes| String::from_utf8(bytes).ok());
+    after.filter(|after| !after.is_empty()).map(Some).ok_or_else(|| {
+        let hint = "pass the `cursor` of the previous page unchanged, or omit it for the first page";
+        ApiError::invalid_argument(format!("invalid cursor {cursor:?}"), hint)
+    })
+}
+
+/// This node's wall clock, for reads that do not involve the leader.
+pub(super) fn now_ms() -> u64 {
+    u64::try_from(SystemTime::UNIX_EPOCH.elapsed().unwrap_or_default().as_millis()).unwrap_or(u64::MAX)
+}
+
+/// Returns `None` if `future` takes longer than `timeout`.
+pub(super) async fn with_timeout<T>(timeout: Option<Duration>, future: impl Future<Output = T>) -> Option<T> {
+    match timeout {
+        Some(timeout) => tokio::time::timeout(timeout, future).await.ok(),
+        None => Some(future.await),
+    }
+}

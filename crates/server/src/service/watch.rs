@@ -1,0 +1,86 @@
+//! Watching the change feed.
+
+use std::time::Duration;
+
+use futures_util::{StreamExt, stream};
+use quorate_api::access::Role;
+use quorate_api::feed::{Event, EventFilter, Position};
+use tokio::time::{Interval, MissedTickBehavior};
+
+use super::{RequestContext, Service, Subscription};
+use crate::error::{ApiError, Result};
+use crate::feed::Reader;
+
+/// Shorter than the idle timeouts of common proxies.
+const HEARTBEAT_INTERVAL: Duration = Duration::from_secs(5);
+
+pub(crate) enum WatchItem {
+    Event(Box<Event>),
+    /// The position from which the client can resume. It is the first item and is then repeated, so
+    /// that a client whose filter rarely matches does not fall behind the retained events.
+    Heartbeat(Position),
+}
+
+struct Watcher {
+    service: Service,
+    context: RequestContext,
+    reader: Reader,
+    heartbeats: Interval,
+}
+
+impl Service {
+    /// Streams the events after the position `from`, or only new events if it is `None`.
+    pub(crate) async fn watch(
+        &self,
+        context: RequestContext,
+        filter: EventFilter,
+        from: Option<&str>,
+    ) -> Result<Subscription<WatchItem>> {
+        self.authorize(&context, Role::Reader)?;
+        let from = from.map(parse_position).transpose()?;
+        let interrupt = self.register_interrupt(&context)?;
+        let start = interrupt.guard(self.feed.resolve(from)).await??;
+        let mut heartbeats = tokio::time::interval(HEARTBEAT_INTERVAL);
+        heartbeats.set_missed_tick_behavior(MissedTickBehavior::Delay);
+        heartbeats.reset();
+        let watcher =
+            Watcher { service: self.clone(), context, reader: self.feed.reader(filter, start), heartbeats };
+        let rest =
+            stream::try_unfold(
+                watcher,
+                |mut watcher| async move { Ok(Some((watcher.next().await?, watcher))) },
+            );
+        let first = stream::iter([Ok(WatchItem::Heartbeat(self.feed.position(start)))]);
+        Ok(Subscription { interrupt, items: first.chain(rest).boxed() })
+    }
+}
+
+impl Watcher {
+    async fn next(&mut self) -> Result<WatchItem> {
+        loop {
+            tokio::select! {
+                biased;
+                // First, so that a flood of events that the caller may not read cannot starve it.
+                _ = self.heartbeats.tick() => {
+                    self.reader.skip_filtered();
+                    return Ok(WatchItem::Heartbeat(self.service.feed.position(self.reader.place())));
+                }
+                event = self.reader.next() => {
+                    let event = event?;
+                    if self.context.has_role(Role::Reader, &event.machine) {
+                        return Ok(WatchItem::Event(Box::new(self.service.feed.decode(&event)?)));
+                    }
+                }
+            }
+        }
+    }
+}
+
+pub(crate) fn parse_position(text: &str) -> Result<Position> {
+    text.parse().map_err(|error| {
+        ApiError::invalid_argument(
+            format!("invalid position: {error}"),
+            "pass the last `position` that you received",
+        )
+    })
+}

@@ -1,0 +1,224 @@
+//! Proposing commands to the node.
+
+use std::time::Duration;
+
+use quorate::{Pending, PrincipalId, Proposal, ProposeError, Proposed, RequestId};
+use quorate_api::outcome::{Outcome, Rejection, RejectionCode};
+use quorate_api::problem::ProblemCode;
+use quorate_machine::{CheckError, Command, Rejected, Reply};
+
+use super::read::with_timeout;
+use super::{RequestContext, Service};
+use crate::error::{ApiError, Result};
+use crate::net::quota::{ClientId, Permit};
+use crate::telemetry::ProposalContext;
+
+/// The number of pending proposals that a node accepts (`docs/limits.md`).
+const MAX_PENDING_PROPOSALS: usize = 65_536;
+/// How long to wait beyond a proposal's timeout, so that the node can report the timeout itself.
+const TIMEOUT_SLACK: Duration = Duration::from_millis(500);
+/// How long to wait for the suggestions in a rejection.
+const DESCRIBE_TIMEOUT: Duration = Duration::from_secs(1);
+
+/// How to propose one command.
+#[derive(Clone)]
+pub(super) struct WriteOptions {
+    /// Already scoped to the caller.
+    pub(super) request_id: Option<RequestId>,
+    pub(super) age: Duration,
+    pub(super) actor: Option<String>,
+    /// The estimated size of the command.
+    pub(super) bytes: usize,
+    pub(super) explain: bool,
+    principal: PrincipalId,
+    client: ClientId,
+    timeout: Option<Duration>,
+    trace: Option<ProposalContext>,
+}
+
+/// A proposal in flight. It counts against its client's share until it is dropped.
+pub(super) struct Submitted {
+    pub(super) pending: Pending<Reply>,
+    _permit: Permit,
+}
+
+impl RequestContext {
+    pub(super) fn write_options(&self) -> Result<WriteOptions> {
+        let (caller, write) = (self.caller.as_deref(), &self.write);
+        Ok(WriteOptions {
+            request_id: write.request_id.clone().map(|id| self.scope_request_id(id)),
+            age: write.age.unwrap_or_default(),
+            actor: match caller {
+                Some(caller) => Some(caller.actor(write.actor.as_deref())?),
+                None => write.actor.clone(),
+            },
+            bytes: self.body_bytes,
+            explain: false,
+            principal: caller.map(|caller| caller.principal_id()).unwrap_or_default(),
+            client: self.client.clone(),
+            timeout: self.timeout,
+            trace: self.trace.clone(),
+        })
+    }
+
+    pub(super) fn scope_request_id(&self, id: RequestId) -> RequestId {
+        match &self.caller {
+            Some(caller) => caller.scope_request_id(id),
+            None => id,
+        }
+    }
+}
+
+impl Service {
+    /// Validates and proposes a command that the state machine may reject. The outer error is a
+    /// failed request; the inner one is a rejection.
+    pub(super) async fn execute(
+        &self,
+        options: WriteOptions,
+        command: Command,
+    ) -> Result<Result<Proposed<Reply>, Rejection>> {
+        if let Some(rejection) = validate(&command)? {
+            return Ok(Err(rejection));
+        }
+        self.interpret(self.propose_and_wait(options, command).await).await
+    }
+
+    /// Validates and proposes a command whose response has no place for a rejection.
+    pub(super) async fn execute_admin(&self, context: &RequestContext, command: Command) -> Result<Reply> {
+        if let Some(rejection) = validate(&command)? {
+            return Err(ApiError::new(ProblemCode::TooLarge, rejection.detail, "send less data"));
+        }
+        Ok(self.propose_and_wait(context.write_options()?, command).await?.reply)
+    }
+
+    async fn propose_and_wait(
+        &self,
+        options: WriteOptions,
+        command: Command,
+    ) -> Result<Proposed<Reply>, ProposeError> {
+        // Let other requests be parsed first, so that their proposals share one disk write.
+        tokio::task::yield_now().await;
+        // The node normally times out first, and knows whether the proposal may still be applied.
+        let timeout = options.timeout.map(|timeout| timeout + TIMEOUT_SLACK);
+        let mut submitted = self.submit(options, command)?;
+        with_timeout(timeout, &mut submitted.pending).await.unwrap_or(Err(ProposeError::TimedOut))
+    }
+
+    /// Hands a validated command to the node.
+    pub(super) fn submit(&self, options: WriteOptions, command: Command) -> Result<Submitted, ProposeError> {
+        // The minimum charge makes this one quota also cover the node's limit on the count.
+        let capacity = self.pending_proposals.capacity();
+        let charge = options.bytes.clamp(capacity / MAX_PENDING_PROPOSALS, capacity);
+        let permit =
+            self.pending_proposals.acquire(options.client, charge).ok_or(ProposeError::Overloaded)?;
+
+        let mut proposal = Proposal::new(command);
+        proposal.request_id = options.request_id;
+        proposal.age = options.age;
+        proposal.principal = options.principal;
+        proposal.actor = options.actor;
+        proposal.timeout = options.timeout;
+        // The spans of a traced proposal are built from its steps.
+        proposal.explain = options.explain || options.trace.is_some();
+        if let Some(trace) = options.trace {
+            (proposal.trace, proposal.baggage) = (Some(trace.traceparent), trace.baggage);
+        }
+        Ok(Submitted { pending: self.node.submit(proposal)?, _permit: permit })
+    }
+
+    /// Separates rejections from other replies and from errors.
+    pub(super) async fn interpret(
+        &self,
+        result: Result<Proposed<Reply>, ProposeError>,
+    ) -> Result<Result<Proposed<Reply>, Rejection>> {
+        let rejection = |code, error: ProposeError| Ok(Err(Rejection::new(code, error.to_string())));
+        match result {
+            Ok(Proposed { reply: Reply::Rejected(rejected), .. }) => Ok(Err(self.describe(rejected).await)),
+            Ok(proposed) => Ok(Ok(proposed)),
+            Err(error @ ProposeError::IdempotencyConflict) => {
+                rejection(RejectionCode::IdempotencyConflict, error)
+            }
+            Err(error @ ProposeError::TooLarge { .. }) => rejection(RejectionCode::TooLarge, error),
+            Err(error) => {
+                let error = ApiError::from(error);
+                self.telemetry.count_outcome(match error.code().meaning().status {
+                    429 => "overloaded",
+                    503 => "unavailable",
+                    504 => "unknown",
+                    _ => "error",
+                });
+                Err(error)
+            }
+        }
+    }
+
+    /// Converts a rejection for the client. Only misspelled names need a read, for the suggestion.
+    pub(super) async fn describe(&self, rejected: Rejected) -> Rejection {
+        if !rejected.needs_lookup() {
+            return rejected.into();
+        }
+        let fallback = rejected.clone();
+        let lookup = self.node.read_stale(move |registry| registry.describe(rejected));
+        match Box::pin(tokio::time::timeout(DESCRIBE_TIMEOUT, lookup)).await {
+            Ok(Ok(described)) => described.value,
+            _ => fallback.into(),
+        }
+    }
+
+    /// Converts the result of a creation or a proposal, and counts it in the metrics.
+    pub(super) fn record_outcome(&self, result: Result<Proposed<Reply>, Rejection>) -> Result<Outcome> {
+        let outcome = match result {
+            Ok(proposed) => accepted_outcome(proposed.reply)?,
+            Err(rejection) => Outcome::Rejected(rejection),
+        };
+        self.telemetry.count_outcome(outcome.label());
+        Ok(outcome)
+    }
+}
+
+/// Converts the reply to a creation or a proposal that was not rejected.
+#[expect(clippy::wildcard_enum_match_arm, reason = "the other replies belong to other commands")]
+pub(super) fn accepted_outcome(reply: Reply) -> Result<Outcome> {
+    match reply {
+        Reply::Created(created) => Ok(Outcome::Created(created)),
+        Reply::Committed(committed) => Ok(Outcome::Committed(committed)),
+        Reply::Ignored(ignored) => Ok(Outcome::Ignored(ignored)),
+        _ => Err(ApiError::unexpected_reply()),
+    }
+}
+
+/// Keeps invalid commands out of the log. An oversized command is rejected; a malformed one fails.
+pub(super) fn validate(command: &Command) -> Result<Option<Rejection>> {
+    match command.check() {
+        Ok(()) => Ok(None),
+        Err(error @ CheckError::TooLarge { .. }) => {
+            Ok(Some(Rejection::new(RejectionCode::TooLarge, error.to_string())))
+        }
+        Err(CheckError::Malformed { detail }) => Err(ApiError::invalid_argument(
+            detail,
+            "names may contain ASCII letters, digits, `_` and `-`; ids may be any text without control characters",
+        )),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use quorate::ProposeError;
+    use quorate_machine::Command;
+
+    use crate::tests::TestServer;
+
+    #[tokio::test]
+    async fn one_principal_gets_half_of_the_pending_proposals() {
+        let server = TestServer::start(&[]).await;
+        let submit = |name: &str| {
+            let mut options = server.context_of(name).write_options().unwrap();
+            options.bytes = 1 << 20;
+            let command = Command::Create { machine: "lifecycle".into(), id: name.into(), context: None };
+            server.service.submit(options, command)
+        };
+        let _pending: Vec<_> = (0..32).map(|_| submit("ann").unwrap()).collect();
+        assert!(matches!(submit("ann"), Err(ProposeError::Overloaded)));
+        submit("bob").unwrap().pending.await.unwrap();
+    }
+}

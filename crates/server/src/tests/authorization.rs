@@ -1,0 +1,280 @@
+//! Each operation requires its role, on both interfaces.
+
+use std::cell::Cell;
+
+use axum::body::Body;
+use axum::extract::Request;
+use quorate_api::access::{Grant, Role};
+use quorate_machine::Registry;
+
+use super::TestServer;
+use crate::net::quota::ClientId;
+use crate::{grpc, http};
+
+/// The role, route, gRPC method and a well-formed body of every operation. The table repeats the
+/// service on purpose: the author of a new operation must confirm who may call it.
+const OPERATIONS: &str = r#"
+    -        GET    /livez                                          -
+    -        GET    /readyz                                         -
+    -        GET    /ui                                             -
+    -        GET    /ui/                                            -
+    -        GET    /ui/{file}                                      -
+    reader   GET    /                                               -
+    reader   GET    /openapi.json                                   -
+    reader   GET    /metrics                                        -
+    reader   GET    /v1/access                                      GetAccess
+    reader   GET    /v1/cluster                                     GetCluster
+    reader   GET    /v1/watch                                       Watch
+    reader   GET    /v1/machines                                    ListMachines
+    reader   GET    /v1/machines/{machine}                          GetMachine
+    reader   GET    /v1/machines/{machine}/diagram                  -
+    reader   GET    /v1/machines/{machine}/migration                PlanMigration
+    reader   GET    /v1/machines/{machine}/count                    Count
+    reader   GET    /v1/machines/{machine}/instances                List
+    reader   GET    /v1/machines/{machine}/instances/{id}           Get
+    reader   GET    /v1/machines/{machine}/instances/{id}/history   History
+    proposer POST   /v1/machines/{machine}/instances                Create             {}
+    proposer DELETE /v1/machines/{machine}/instances/{id}           Delete
+    proposer POST   /v1/machines/{machine}/instances/{id}/proposals Propose            {}
+    proposer POST   /v1/machines/{machine}/instances/{id}/proposals ProposeSigned      {}
+    proposer POST   /v1/machines/{machine}/take                     Take               {"state":"A","event":"a"}
+    proposer POST   /v1/proposals                                   ProposeAll
+    proposer POST   /v1/transactions                                Transact           {"steps":[]}
+    proposer POST   /v1/sessions                                    OpenSession        {"id":""}
+    definer  PUT    /v1/machines/{machine}                          Define
+    definer  DELETE /v1/machines/{machine}                          DeleteMachine
+    definer  POST   /v1/machines/{machine}/migration                Migrate
+    operator GET    /v1/backup                                      Backup
+    operator GET    /v1/config                                      GetConfig
+    operator PUT    /v1/log-level                                   SetLogLevel        {"level":"info"}
+    operator POST   /v1/cluster/transfer                            TransferLeadership
+    operator POST   /v1/cluster/members                             AddMember          {"peer":""}
+    operator POST   /v1/cluster/members/{node}/promote              PromoteMember
+    operator DELETE /v1/cluster/members/{node}                      RemoveMember
+    operator GET    /v1/principals                                  ListPrincipals
+    operator PUT    /v1/principals/{name}                           AddPrincipal       {"roles":[""]}
+    operator DELETE /v1/principals/{name}                           RevokePrincipal
+    operator PUT    /v1/principals/{name}/key                       AddKey             {"public_key":""}
+    operator DELETE /v1/principals/{name}/key                       RevokeKey
+    operator GET    /v1/webhooks                                    ListWebhooks
+    operator PUT    /v1/webhooks/{name}                             SetWebhook         {"url":""}
+    operator DELETE /v1/webhooks/{name}                             DeleteWebhook"#;
+
+const GRANTS: [&str; 7] = ["support", "reader:do", "definer:do", "reader", "proposer", "definer", "operator"];
+
+#[derive(Debug)]
+struct Operation {
+    role: Option<Role>,
+    method: &'static str,
+    path: &'static str,
+    rpc: Option<String>,
+    body: &'static str,
+}
+
+fn operations() -> impl Iterator<Item = Operation> {
+    OPERATIONS.lines().skip(1).map(|line| {
+        let fields: Vec<_> = line.split_whitespace().collect();
+        Operation {
+            role: Role::ALL.into_iter().find(|role| role.name() == fields[0]),
+            method: fields[1],
+            path: fields[2],
+            rpc: (fields[3] != "-").then(|| format!("/quorate.v1.Quorate/{}", fields[3])),
+            body: fields.get(4).copied().unwrap_or_default(),
+        }
+    })
+}
+
+impl Operation {
+    /// Whether the request is refused, and why: `unauthenticated` or `forbidden`. Checks that both
+    /// interfaces agree.
+    async fn refusal(
+        &self,
+        server: &TestServer,
+        authorization: Option<&str>,
+        machine: Option<&str>,
+    ) -> Option<&'static str> {
+        let request = |method: &str, uri: &str, media_type: &str, body: Vec<u8>| {
+            let request = Request::builder().method(method).uri(uri).header("content-type", media_type);
+            let request = authorization
+                .into_iter()
+                .fold(request, |request, value| request.header("authorization", value));
+            server.call(request.body(Body::from(body)).unwrap())
+        };
+        let path = self
+            .path
+            .replace("{machine}", machine.unwrap_or_default())
+            .replace("{node}", "0")
+            .replace(['{', '}'], "");
+        let response = request(self.method, &path, "application/json", self.body.into()).await;
+        let refusal = match response.status().as_u16() {
+            401 => Some("unauthenticated"),
+            403 => {
+                let text = super::text_of(response).await;
+                assert!(text.contains(self.role.unwrap().name()), "the error names the role: {text}");
+                Some("forbidden")
+            }
+            _ => None,
+        };
+        if let Some(rpc) = &self.rpc {
+            // The machine is field 1 of every request that has one.
+            let mut message = Vec::new();
+            machine.inspect(|name| prost::encoding::string::encode(1, &(*name).to_owned(), &mut message));
+            let body = [vec![0, 0, 0, 0, u8::try_from(message.len()).unwrap()], message].concat();
+            let response = request("POST", rpc, "application/grpc", body).await;
+            let code = response.headers().get("quorate-code").map(|code| code.to_str().unwrap());
+            assert_eq!(
+                code.filter(|code| ["unauthenticated", "forbidden"].contains(code)),
+                refusal,
+                "{self:?}"
+            );
+        }
+        refusal
+    }
+}
+
+#[test]
+fn the_table_lists_every_route_and_every_grpc_method() {
+    use std::collections::BTreeSet;
+
+    let routes = http::openapi::operations().map(|(method, path, _)| format!("{method} {path}"));
+    let listed = operations().map(|operation| format!("{} {}", operation.method, operation.path));
+    assert_eq!(routes.collect::<BTreeSet<_>>(), listed.collect());
+    let methods =
+        grpc::methods().iter().map(|method| method.path.clone()).filter(|path| path.starts_with("/quorate."));
+    assert_eq!(
+        methods.collect::<BTreeSet<_>>(),
+        operations().filter_map(|operation| operation.rpc).collect()
+    );
+}
+
+#[tokio::test]
+async fn each_operation_admits_exactly_the_roles_that_it_requires() {
+    let server = TestServer::start(&GRANTS).await;
+    for (method, path) in [("GET", "/v1/unknown"), ("PUT", "/livez")] {
+        assert_eq!(server.send(method, path, &[], "").await.0, 401, "{method} {path}");
+    }
+    for operation in operations() {
+        let machines: &[_] =
+            if operation.path.contains("{machine}") { &[Some("door"), Some("job")] } else { &[None] };
+        for authorization in [None, Some("Bearer p99"), Some("Basic cDA6")] {
+            let refusal = operation.refusal(&server, authorization, machines[0]).await;
+            assert_eq!(
+                refusal,
+                operation.role.map(|_| "unauthenticated"),
+                "{operation:?} with {authorization:?}"
+            );
+        }
+        for (number, grant) in GRANTS.iter().enumerate() {
+            for &machine in machines {
+                let is_allowed =
+                    operation.role.is_none_or(|role| grant.parse::<Grant>().unwrap().allows(role, machine));
+                let refusal = operation.refusal(&server, Some(&format!("Bearer p{number}")), machine).await;
+                assert_eq!(
+                    refusal,
+                    (!is_allowed).then_some("forbidden"),
+                    "{operation:?} on {machine:?} as {grant}"
+                );
+            }
+        }
+    }
+}
+
+#[tokio::test]
+async fn each_step_and_each_forced_change_is_authorized_separately() {
+    let server = TestServer::start(&["proposer:life"]).await;
+    let token = ("authorization", "Bearer p0");
+    let (own, other) = (r#"{"machine":"lifecycle","id":"a"}"#, r#"{"machine":"job","id":"a"}"#);
+    let steps = format!(r#"{{"steps":[{own},{other}]}}"#);
+    assert_eq!(server.send("POST", "/v1/transactions", &[token], &steps).await.0, 403);
+    let headers = [token, ("content-type", "application/x-ndjson")];
+    let (_, text) = server.send("POST", "/v1/proposals", &headers, &format!("{own}\n{other}\n")).await;
+    assert!(
+        text.contains(r#""line":1,"outcome":"created""#) && text.contains(r#""line":2,"code":"forbidden""#),
+        "{text}"
+    );
+
+    let instance = "/v1/machines/lifecycle/instances/a";
+    let force = r#"{"to":"Stopped","force":"because"}"#;
+    assert_eq!(server.send("POST", &format!("{instance}/proposals"), &[token], force).await.0, 403);
+    assert_eq!(server.send("DELETE", &format!("{instance}?force&reason=x"), &[token], "").await.0, 403);
+}
+
+/// Regression test: in a cluster without an operator, this failed with "would lock you out".
+#[tokio::test]
+async fn revoking_the_key_of_an_unknown_principal_says_so() {
+    let server = TestServer::start(&[]).await;
+    let error = server.service.revoke_key(&server.context_of("ann"), "bob".to_owned()).await.unwrap_err();
+    assert_eq!(error.to_string(), "there is no principal bob");
+}
+
+/// Regression test: both requests passed the check for the last operator, and the empty table then
+/// made every certificate an operator.
+#[tokio::test]
+async fn concurrent_revocations_leave_an_operator() {
+    for paths in [["/v1/principals/p1", "/v1/principals/p0"], ["/v1/principals/p0", "/v1/principals/p1"]] {
+        let server = TestServer::start(&["operator", "operator"]).await;
+        let (first, second) = tokio::join!(
+            server.send("DELETE", paths[0], &[("authorization", "Bearer p0")], ""),
+            server.send("DELETE", paths[1], &[("authorization", "Bearer p1")], ""),
+        );
+        assert_ne!(first.0 == 200, second.0 == 200, "{first:?} {second:?}");
+        assert_eq!(server.service.node.read(Registry::principals).await.unwrap().len(), 1);
+    }
+}
+
+#[tokio::test]
+async fn request_ids_and_actors_belong_to_the_principal() {
+    let server = TestServer::start(&["proposer", "proposer"]).await;
+    let (one, other) = (("authorization", "Bearer p0"), ("authorization", "bearer p1"));
+    let (key, create) = (("idempotency-key", "k"), "/v1/machines/lifecycle/instances");
+    let (status, first) = server.send("POST", create, &[one, key], r#"{"id":"a"}"#).await;
+    assert_eq!(status, 201, "{first}");
+    assert_eq!(server.send("POST", create, &[one, key], r#"{"id":"a"}"#).await, (201, first));
+    let (status, body) = server.send("POST", create, &[other, key], r#"{"id":"b"}"#).await;
+    assert_eq!(status, 201, "another principal may use the same key: {body}");
+
+    let session = "6f1e8a60c2f94d0fb7a1d50ee4c1c9aa";
+    let open = format!(r#"{{"id":"{session}"}}"#);
+    assert_eq!(server.send("POST", "/v1/sessions", &[one], &open).await, (200, format!("{open}\n")));
+    let (propose, request) = (format!("{create}/a/proposals"), format!("{session}:1"));
+    let (request, start) = (("quorate-request", request.as_str()), r#"{"event":"start"}"#);
+    let (_, body) = server.send("POST", &propose, &[other, request], start).await;
+    assert!(body.contains("session_unknown"), "{body}");
+    let (status, body) =
+        server.send("POST", &propose, &[one, request, ("quorate-actor", "bob")], start).await;
+    assert_eq!(status, 200, "{body}");
+    let (_, history) = server.send("GET", &format!("{create}/a/history"), &[other], "").await;
+    assert!(history.contains(r#""actor":"p0""#) && history.contains(r#""actor":"p0 for bob""#), "{history}");
+}
+
+#[tokio::test]
+async fn only_scans_wait_for_scans_and_only_when_all_permits_are_taken() {
+    let server = TestServer::start(&["operator"]).await;
+    let token = [("authorization", "Bearer p0")];
+    let get = async |path| server.send("GET", path, &token, "").await.0;
+    let acquire = |name: &str| server.service.scans.acquire(ClientId::Principal(name.into()));
+    let instances = "/v1/machines/lifecycle/instances";
+
+    let mut permits = vec![acquire("ann").await, acquire("ann").await, acquire("bob").await];
+    assert_eq!(get(instances).await, 200, "one permit is left");
+    permits.push(acquire("bob").await);
+    let released = Cell::new(false);
+    let scan = async |path| {
+        get(path).await;
+        assert!(released.get(), "{path} did not wait");
+    };
+    let others = async {
+        for path in ["/v1/access", "/v1/machines/lifecycle", "/v1/cluster", "/metrics"].repeat(5) {
+            assert_eq!(get(path).await, 200, "{path}");
+        }
+        assert_eq!(server.send("PUT", "/v1/machines/door", &token, "{}").await.0, 422);
+        released.set(true);
+        drop(permits);
+    };
+    tokio::join!(
+        scan("/v1/machines"),
+        scan(instances),
+        scan("/v1/machines/lifecycle/instances/a/history"),
+        others
+    );
+}

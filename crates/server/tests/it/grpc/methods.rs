@@ -1,0 +1,376 @@
+//! The gRPC methods, called through the generated client.
+
+use hyper_util::client::legacy::Client;
+use hyper_util::client::legacy::connect::HttpConnector;
+use hyper_util::rt::TokioExecutor;
+use quorate_server::proto::quorate_client::QuorateClient;
+use quorate_server::proto::{self as pb, Empty};
+use serde_json::json;
+use tonic::{Code, Status};
+use tonic_types::StatusExt;
+
+use crate::support::Cluster;
+use crate::support::h2::{H2, REFLECTION, bounded};
+
+type Stub = QuorateClient<Client<HttpConnector, tonic::body::Body>>;
+
+const BILL: &str = r#"{"format":1,"machine":"bill","version":1,"initial":"New","context":{"n":{"type":"int","default":0}},
+    "states":{"New":{"on":{"pay":"Paid"}},"Paid":{"type":"final"}}}"#;
+
+async fn start() -> (Cluster, Stub) {
+    let cluster = Cluster::one().await;
+    // Many gRPC clients limit metadata to 8 KiB.
+    let client = Client::builder(TokioExecutor::new())
+        .http2_only(true)
+        .http2_max_header_list_size(8 << 10)
+        .build_http();
+    let stub = QuorateClient::with_origin(client, format!("http://{}", cluster.address()).parse().unwrap());
+    (cluster, stub)
+}
+
+fn text(value: &str) -> Option<String> {
+    Some(value.to_owned())
+}
+
+fn define(machine: &str, definition: &str) -> pb::DefineRequest {
+    pb::DefineRequest { machine: machine.into(), definition: definition.into(), timeout: None }
+}
+
+fn create(machine: &str, id: &str) -> pb::CreateRequest {
+    pb::CreateRequest { machine: machine.into(), id: text(id), ..Default::default() }
+}
+
+fn machine(name: &str) -> pb::MachineRequest {
+    pb::MachineRequest { machine: name.into(), ..Default::default() }
+}
+
+fn line(machine: &str, id: &str, event: Option<&str>) -> pb::Line {
+    pb::Line { machine: machine.into(), id: id.into(), event: event.map(str::to_owned), ..Default::default() }
+}
+
+fn code_of(status: &Status) -> (Code, &str) {
+    (status.code(), status.metadata().get("quorate-code").unwrap().to_str().unwrap())
+}
+
+#[tokio::test]
+async fn the_life_of_an_instance() {
+    let (_cluster, mut stub) = start().await;
+    let defined = stub.define(define("bill", BILL)).await.unwrap().into_inner();
+    assert_eq!((defined.version, defined.created), (1, true));
+
+    // A double cannot hold this number.
+    let context = r#"{"n":9007199254740993}"#;
+    let created =
+        stub.create(pb::CreateRequest { context: text(context), ..create("bill", "a/1") }).await.unwrap();
+    assert_eq!((created.get_ref().outcome(), created.get_ref().state()), ("created", "New"));
+    assert_eq!(created.metadata().get("quorate-is-leader").unwrap(), "true");
+
+    let propose = |event: &str| pb::ProposeRequest {
+        machine: "bill".into(),
+        id: "a/1".into(),
+        event: text(event),
+        expect: Some(pb::Expect { revision: Some(1), state: None }),
+        explain: Some(true),
+        ..Default::default()
+    };
+    let rejected = stub.propose(propose("payy")).await.unwrap().into_inner();
+    assert_eq!((rejected.code(), &rejected.allowed[..]), ("unknown_event", &["pay".to_owned()][..]));
+    assert!(rejected.detail().contains("did you mean"), "{rejected:?}");
+    let mut paid = Vec::new();
+    for _ in 0..2 {
+        let mut request = tonic::Request::new(propose("pay"));
+        request.metadata_mut().insert("idempotency-key", "k".parse().unwrap());
+        paid.push(stub.propose(request).await.unwrap().into_inner());
+    }
+    assert_eq!(
+        (paid[0].outcome(), paid[0].from(), paid[0].to(), paid[0].revision()),
+        ("committed", "New", "Paid", 2)
+    );
+    assert_eq!((paid[0].explain[0].step.as_str(), paid[1].index), ("accepted", paid[0].index));
+
+    let get = pb::InstanceRequest {
+        machine: "bill".into(),
+        id: "a/1".into(),
+        consistency: text("stale"),
+        timeout: text("1m"),
+    };
+    let instance = stub.get(get).await.unwrap();
+    assert!(instance.metadata().contains_key("quorate-applied-ms"));
+    assert_eq!((instance.get_ref().r#final, instance.get_ref().context.as_str()), (true, context));
+    let counts = stub.count(machine("bill")).await.unwrap().into_inner();
+    assert_eq!(json!(counts.states), json!({ "New": 0, "Paid": 1 }));
+    let list = pb::ListRequest { machine: "bill".into(), r#where: text("ctx.n > 0"), ..Default::default() };
+    assert_eq!(stub.list(list).await.unwrap().into_inner().instances[0].id, "a/1");
+    let history = pb::HistoryRequest { machine: "bill".into(), id: "a/1".into(), ..Default::default() };
+    let records = stub.history(history).await.unwrap().into_inner().records;
+    let records: Vec<_> =
+        records.iter().map(|record| (record.outcome.as_str(), record.event(), record.to())).collect();
+    assert_eq!(records, [("created", "", "New"), ("rejected", "payy", ""), ("committed", "pay", "Paid")]);
+
+    let delete = pb::DeleteRequest { machine: "bill".into(), id: "a/1".into(), ..Default::default() };
+    assert_eq!(stub.delete(delete).await.unwrap().into_inner().outcome(), "deleted");
+    assert_eq!(stub.delete_machine(machine("bill")).await.unwrap().into_inner().outcome(), "deleted");
+}
+
+#[tokio::test]
+async fn transactions_takes_and_migrations() {
+    let (_cluster, mut stub) = start().await;
+    stub.define(define("bill", BILL)).await.unwrap();
+    let transaction = |ids: [&str; 2]| pb::Transaction {
+        steps: ids.map(|id| line("bill", id, None)).into(),
+        timeout: None,
+    };
+    assert_eq!(stub.transact(transaction(["a", "b"])).await.unwrap().into_inner().steps[1].id(), "b");
+    let rejected = stub.transact(transaction(["c", "a"])).await.unwrap().into_inner();
+    assert_eq!((rejected.code(), rejected.step), ("already_exists", Some(1)));
+    let keyed = pb::Transaction {
+        steps: vec![pb::Line { key: text("k"), ..line("bill", "d", None) }],
+        timeout: None,
+    };
+    assert_eq!(stub.transact(keyed).await.unwrap_err().code(), Code::InvalidArgument);
+
+    let take = pb::TakeRequest {
+        machine: "bill".into(),
+        state: "New".into(),
+        event: "pay".into(),
+        ..Default::default()
+    };
+    let taken = stub.take(take).await.unwrap().into_inner();
+    assert_eq!(
+        (taken.outcome(), taken.id(), taken.to(), taken.context()),
+        ("taken", "a", "Paid", r#"{"n":0}"#)
+    );
+
+    stub.define(define("bill", &BILL.replace(r#""version":1"#, r#""version":2"#))).await.unwrap();
+    assert_eq!(
+        stub.get_machine(pb::MachineRequest { version: Some(1), ..machine("bill") })
+            .await
+            .unwrap()
+            .into_inner()
+            .version,
+        1
+    );
+    assert_eq!(
+        stub.list_machines(pb::PageRequest::default()).await.unwrap().into_inner().machines[0].versions,
+        [1, 2]
+    );
+    let planned: u64 = stub
+        .plan_migration(machine("bill"))
+        .await
+        .unwrap()
+        .into_inner()
+        .rows
+        .iter()
+        .map(|row| row.instances)
+        .sum();
+    assert!(planned > 0);
+    assert_eq!(stub.migrate(machine("bill")).await.unwrap().into_inner().moved, planned);
+}
+
+#[tokio::test]
+async fn operator_methods() {
+    let (cluster, mut stub) = start().await;
+    let status = stub.get_cluster(Empty {}).await.unwrap().into_inner();
+    assert_eq!((status.leader, status.members[0].role.as_str()), (Some(1), "leader"));
+    assert!(
+        stub.get_config(Empty {})
+            .await
+            .unwrap()
+            .into_inner()
+            .settings
+            .iter()
+            .any(|setting| setting.key == "node.id")
+    );
+    assert_eq!(stub.get_access(Empty {}).await.unwrap().into_inner().roles, ["operator"]);
+
+    let filter = Some(pb::Filter { machine: text("bill"), ..Default::default() });
+    let webhook = pb::WebhookRequest {
+        name: "h".into(),
+        url: "http://127.0.0.1:9/".into(),
+        filter: filter.clone(),
+        paused: Some(true),
+        from: None,
+    };
+    stub.set_webhook(webhook).await.unwrap();
+    let listed = stub.list_webhooks(Empty {}).await.unwrap().into_inner().webhooks.remove(0);
+    assert_eq!((listed.state.as_str(), listed.filter), ("paused", filter));
+
+    let (mut chunks, mut backup) = (stub.backup(Empty {}).await.unwrap().into_inner(), Vec::new());
+    while let Some(chunk) = chunks.message().await.unwrap() {
+        backup.extend(chunk.data);
+    }
+    let over_http = crate::support::send(cluster.address(), crate::support::get("/v1/backup")).await;
+    assert!(over_http.status == 429 || over_http.body[..8] == backup[..8], "both have the same magic number");
+    assert!(backup.windows(11).any(|bytes| bytes == b"127.0.0.1:9"), "the backup has the webhook");
+
+    let learner =
+        pb::AddMemberRequest { peer: "127.0.0.1:9".into(), voter: Some(false), ..Default::default() };
+    assert_eq!(stub.add_member(learner).await.unwrap().into_inner().id, 2);
+    assert_eq!(
+        stub.remove_member(pb::MemberRequest { node: 2, timeout: None }).await.unwrap().into_inner().id,
+        2
+    );
+}
+
+/// Regression test: a rejected `Migrate` returned OK with an empty message.
+#[tokio::test]
+async fn no_method_hides_a_rejection() {
+    let (_cluster, mut stub) = start().await;
+    let (name, id) = (|| "lifecycl".to_owned(), || "1".to_owned());
+    let outcomes = [
+        stub.create(pb::CreateRequest { machine: name(), ..Default::default() }).await,
+        stub.propose(pb::ProposeRequest {
+            machine: name(),
+            id: id(),
+            event: text("go"),
+            ..Default::default()
+        })
+        .await,
+        stub.transact(pb::Transaction { steps: vec![line(&name(), "1", None)], timeout: None }).await,
+        stub.take(pb::TakeRequest {
+            machine: name(),
+            state: "A".into(),
+            event: "go".into(),
+            ..Default::default()
+        })
+        .await,
+        stub.delete(pb::DeleteRequest { machine: name(), id: id(), ..Default::default() }).await,
+        stub.delete_machine(machine(&name())).await,
+    ];
+    for outcome in outcomes.map(|response| response.unwrap().into_inner()) {
+        assert_eq!((outcome.outcome(), outcome.code()), ("rejected", "machine_not_found"));
+        assert!(outcome.detail().contains(r#"did you mean "lifecycle"?"#), "{outcome:?}");
+    }
+    let statuses = [
+        stub.migrate(machine(&name())).await.unwrap_err(),
+        stub.plan_migration(machine(&name())).await.unwrap_err(),
+        stub.get_machine(machine(&name())).await.unwrap_err(),
+        stub.count(machine(&name())).await.unwrap_err(),
+        stub.get(pb::InstanceRequest { machine: name(), id: id(), ..Default::default() }).await.unwrap_err(),
+        stub.list(pb::ListRequest { machine: name(), ..Default::default() }).await.unwrap_err(),
+        stub.history(pb::HistoryRequest { machine: name(), id: id(), ..Default::default() })
+            .await
+            .unwrap_err(),
+    ];
+    for status in statuses {
+        assert_eq!(code_of(&status), (Code::NotFound, "machine_not_found"));
+        assert!(status.message().contains(r#"did you mean "lifecycle"?"#), "{status}");
+        assert_eq!(status.get_details_error_info().unwrap().metadata["applied"], "no");
+    }
+    for context in ["[1]", r#"{"a":1,"a":2}"#, "{"] {
+        let status = stub
+            .create(pb::CreateRequest { context: text(context), ..create("lifecycle", "a") })
+            .await
+            .unwrap_err();
+        assert_eq!(code_of(&status), (Code::InvalidArgument, "invalid_argument"), "{context}");
+    }
+}
+
+/// Regression test: the status had no structured errors, and no line, column or hint.
+#[tokio::test]
+async fn define_delivers_the_errors_of_a_definition() {
+    let (_cluster, mut stub) = start().await;
+    let status =
+        stub.define(define("bill", &BILL.replace(r#""pay":"Paid""#, r#""pay":"Payd""#))).await.unwrap_err();
+    assert_eq!(code_of(&status), (Code::InvalidArgument, "invalid_definition"));
+    assert!(status.message().contains("states.New.on.pay: unknown target"), "{status}");
+    let violation = status.get_details_bad_request().unwrap().field_violations.remove(0);
+    assert_eq!(violation.field, "states.New.on.pay");
+    assert!(
+        violation.description.starts_with("line 2, column ")
+            && violation.description.contains("did you mean"),
+        "{violation:?}"
+    );
+
+    // These do not all fit into the client's limit for metadata.
+    let events: serde_json::Map<_, _> =
+        (0..90).map(|number| (format!("event{number}"), "ü".repeat(60).into())).collect();
+    let definition = json!({ "format": 1, "machine": "m", "version": 1, "initial": "A", "states": { "A": { "on": events } } });
+    let status = stub.define(define("m", &definition.to_string())).await.unwrap_err();
+    let mut violations =
+        status.get_details_bad_request().unwrap_or_else(|| panic!("{status:?}")).field_violations;
+    let last = violations.pop().unwrap();
+    assert!(violations.len() >= 5);
+    assert_eq!(last.description, format!("{} more errors", 90 - violations.len()));
+}
+
+#[tokio::test]
+async fn one_stream_proposes_and_another_one_watches() {
+    let (cluster, mut stub) = start().await;
+    let mut watch = stub
+        .watch(pb::WatchRequest { machine: text("lifecycle"), ..Default::default() })
+        .await
+        .unwrap()
+        .into_inner();
+    let lines = (0..1_000)
+        .flat_map(|id| [None, Some("start")].map(|event| line("lifecycle", &id.to_string(), event)));
+    let mut responses = stub.propose_all(tokio_stream::iter(lines)).await.unwrap().into_inner();
+    for number in 1..=2_000 {
+        let response = responses.message().await.unwrap().unwrap();
+        assert_eq!(
+            (response.line(), response.outcome()),
+            (number, if number % 2 == 1 { "created" } else { "committed" })
+        );
+    }
+    assert_eq!(responses.message().await.unwrap(), None);
+    let mut running = 0;
+    while running < 1_000 {
+        let event = bounded(watch.message()).await.unwrap().unwrap().event;
+        running += u32::from(event.is_some_and(|event| event.to() == "Running" && event.revision == 2));
+    }
+    cluster.stop().await;
+}
+
+/// Regression test: HAProxy 2.6 cut an idle watch, and the reader had no position to resume from.
+#[tokio::test]
+async fn an_idle_watch_sends_heartbeats_with_a_position_to_resume_from() {
+    let (_cluster, mut stub) = start().await;
+    let mut watch =
+        stub.watch(pb::WatchRequest { id: text("b"), ..Default::default() }).await.unwrap().into_inner();
+    let mut heartbeat = async || {
+        let message = bounded(watch.message()).await.unwrap().unwrap();
+        assert_eq!(message.event, None);
+        message.position
+    };
+    let start = heartbeat().await;
+    stub.create(create("lifecycle", "a")).await.unwrap();
+    let mut later = heartbeat().await;
+    bounded(async {
+        while later == start {
+            later = heartbeat().await;
+        }
+    })
+    .await;
+    stub.create(create("lifecycle", "b")).await.unwrap();
+    for (from, first_id) in [(start, "a"), (later, "b")] {
+        let mut resumed = stub
+            .watch(pb::WatchRequest { from: Some(from.clone()), ..Default::default() })
+            .await
+            .unwrap()
+            .into_inner();
+        assert_eq!(resumed.message().await.unwrap().unwrap().position, from);
+        let message = resumed.message().await.unwrap().unwrap();
+        let event = message.event.unwrap();
+        assert_eq!((event.id(), &event.position), (first_id, &message.position));
+    }
+}
+
+/// Regression test: `grpcurl … grpc.health.v1.Health/Check` failed.
+#[tokio::test]
+async fn reflection_describes_the_health_service() {
+    const LIST_SERVICES: u32 = 7;
+    const FILE_CONTAINING_SYMBOL: u32 = 4;
+    let cluster = Cluster::one().await;
+    let client = H2::plain(&cluster.servers[0]).await;
+    let services = client.call(REFLECTION, &[(LIST_SERVICES, "*")]).read().await;
+    for name in ["quorate.v1.Quorate", "grpc.health.v1.Health", "grpc.reflection.v1.ServerReflection"] {
+        assert_eq!(services.matches(name).count(), 1, "{name} in {services}");
+    }
+    let file = client.call(REFLECTION, &[(FILE_CONTAINING_SYMBOL, "grpc.health.v1.Health")]).read().await;
+    assert!(file.contains("HealthCheckRequest"), "{file}");
+    let health =
+        client.call("/grpc.health.v1.Health/Check", &[(1, "quorate.v1.Quorate")]).read_until("\0\u{2}").await;
+    assert!(health.starts_with("200") && !health.contains("grpc-message"), "{health}");
+    let unknown = client.call("/quorate.v1.Quorate/Nothing", &[]).read().await;
+    assert!(unknown.contains(r#""grpc-status": "12""#), "{unknown}");
+}

@@ -214,7 +214,7 @@ fn node_builder(
     peer_address: SocketAddr,
     api_address: SocketAddr,
 ) -> quorate::NodeBuilder<Registry> {
-    // The settings have been validated, so no id is 0.
+    // The settings have been validated, so every id is in range.
     let (id, advertised) = (NodeId::new(config.node.id), config.advertised_peer(peer_address));
     let mut members = Vec::new();
     for member in &config.cluster.members {

@@ -40,9 +40,9 @@ fn revocation_takes_effect_on_all_nodes_immediately() {
     // Regression test. Until the cluster has an operator, every client certificate has operator rights. A caller that made another user the first
     // operator lost these rights and was locked out.
     token(&["create", "ann", "--role", "operator", "--certificate"])
-        .check(3, &["err:you would have no rights", "err:token create dev --role operator --certificate"]);
+        .check(3, &["err:would lock you out", "err:token create dev --role operator --certificate"]);
     // A token with the caller's name gives no rights to the caller's certificate.
-    token(&["create", "dev", "--role", "operator"]).check(3, &["err:you would have no rights"]);
+    token(&["create", "dev", "--role", "operator"]).check(3, &["err:would lock you out"]);
     // An operator may have other roles too.
     token(&["create", "dev", "--role", "operator", "--role", "support", "--certificate"])
         .check(0, &["out:operator"]);
@@ -129,9 +129,9 @@ fn tokens_never_leak_into_files_or_output() {
         ci(&["cluster", "transfer"]),
         quorate(&["config", "dump", "--certs", &own]),
     ];
-    runs[0].check(1, &["err:needs the role reader", "err:ann has no role"]);
+    runs[0].check(1, &["err:requires the role reader", "err:ann has no role"]);
     runs[4].check(0, &["out:\"actor\": \"ci\""]);
-    runs[5].check(1, &["err:needs the role operator", "err:ci has proposer"]);
+    runs[5].check(1, &["err:requires the role operator", "err:ci has proposer"]);
     let open = binary(&["--endpoint", "http://192.0.2.1", "get", "lifecycle/a"])
         .env("QUORATE_TOKEN", &secret)
         .output()

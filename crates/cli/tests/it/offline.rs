@@ -209,7 +209,7 @@ fn a_world_writable_data_directory_gets_a_warning() {
     let taken = TcpListener::bind("127.0.0.1:0").expect("a free port");
     let address = taken.local_addr().expect("a bound socket has an address").to_string();
     let start = || quorate(&["server", "--data-dir", &path, "--listen-api", &address]);
-    assert!(!start().check(1, &["err:another program uses this port"]).stderr.contains("chmod"));
+    assert!(!start().check(1, &["err:the port is in use"]).stderr.contains("chmod"));
     std::fs::set_permissions(dir.path(), std::fs::Permissions::from_mode(0o777)).expect("it is ours");
     start().check(1, &["err:is writable by other users", "err:mode 0777", &format!("err:chmod 700 {path}")]);
 }

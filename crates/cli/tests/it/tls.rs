@@ -33,7 +33,7 @@ fn tls_requires_a_valid_client_certificate() {
 
     let waits_briefly = "timeouts.header=3s";
     let server = Server::start(&["--data-dir", &data, "--certs", &own, "--set", waits_briefly]);
-    server.until(|line| line.contains("every client certificate can do everything"));
+    server.until(|line| line.contains("every client certificate has full access"));
     let with = |directory: &str| server.run(&["--certs", directory, "create", "lifecycle/a"]);
     with(&format!("{certs}/client-alice")).check(0, &["out:Init"]);
     with(&format!("{other}/client-alice")).check(6, &["err:is not signed by the CA"]);
@@ -42,7 +42,7 @@ fn tls_requires_a_valid_client_certificate() {
     std::fs::remove_file(format!("{certs}/client-alice/tls.key")).expect("it is there");
     with(&format!("{certs}/client-alice"))
         .check(1, &["err:clients that show a certificate", "err:quorate cert client"]);
-    server.run(&["get", "lifecycle/a"]).check(2, &["err:this node speaks TLS", "err:https://"]);
+    server.run(&["get", "lifecycle/a"]).check(2, &["err:this node requires TLS", "err:https://"]);
 
     // The node disconnects a client that never finishes its TLS handshake.
     let mut slow = TcpStream::connect(server.address()).expect("the node listens");

@@ -31,6 +31,7 @@ impl ServerConfig {
     pub fn validate(&self) -> Result<(), ConfigError> {
         let mut errors = Errors::default();
         errors.require(self.node.id != 0, "node.id", ZERO_ID);
+        errors.require(is_in_range(self.node.id), "node.id", ID_TOO_LARGE);
         for (key, is_empty) in [
             ("node.data_dir", self.node.data_dir.as_os_str().is_empty()),
             ("cluster.token", self.cluster.token.is_empty()),
@@ -65,6 +66,7 @@ impl ServerConfig {
         for (position, member) in members.iter().enumerate() {
             let (id, peer, earlier) = (member.id, &member.peer, &members[..position]);
             errors.require(id != 0, KEY, ZERO_ID);
+            errors.require(is_in_range(id), KEY, ID_TOO_LARGE);
             errors.require(earlier.iter().all(|m| m.id != id), KEY, format!("node {id} is listed twice"));
             errors.require(
                 earlier.iter().all(|m| m.peer != *peer),
@@ -152,6 +154,12 @@ impl ServerConfig {
     }
 }
 
+/// 0 passes, because it has a message of its own.
+fn is_in_range(id: u64) -> bool {
+    id == 0 || quorate::NodeId::checked(id).is_some()
+}
+
+const ID_TOO_LARGE: &str = "a node id must be at most 2^53";
 const ZERO_ID: &str = "0 is not a valid node id; ids start at 1";
 
 /// Parses a comma-separated list of `LEVEL` or `TARGET=LEVEL`.

@@ -79,7 +79,7 @@ async fn only_a_proposal_signed_by_the_caller_is_accepted_and_retries_get_the_fi
     // state machine. So such a retry gets its stored reply even after the expiry.
     let expired = with(&|text| (text.until_ms, text.key) = (1, "old".to_owned()), 1);
     let (status, body) = propose("p0", "a", &expired, &[]).await;
-    assert!(status == 403 && body.contains("time limit"), "{body}");
+    assert!(status == 403 && body.contains("expired"), "{body}");
     let first = propose("p0", "a", &signed, &[]).await;
     assert!(first.0 == 200 && first.1.contains("Running"), "{first:?}");
     assert_eq!(propose("p0", "a", &signed, &[]).await, first);

@@ -28,7 +28,7 @@ async fn a_port_in_use_is_named_with_the_setting_that_changes_it() {
     config.listen.api = address.clone();
     let (error, text) = check(config.clone()).await;
     assert!(matches!(error, StartError::Listen { side: "clients", .. }), "{error:?}");
-    for word in [address.as_str(), "another program", "listen.api", "QUORATE_LISTEN__API"] {
+    for word in [address.as_str(), "the port is in use", "listen.api", "QUORATE_LISTEN__API"] {
         assert!(text.contains(word), "{word} in: {text}");
     }
     assert!(!directory.path().join("data").exists(), "nothing was written");
@@ -140,4 +140,14 @@ async fn a_node_that_ends_takes_its_server_along() {
     while tokio::net::TcpStream::connect(server.api_address()).await.is_ok() {
         tokio::task::yield_now().await;
     }
+}
+
+/// Regression test: the server panicked.
+#[tokio::test]
+async fn a_node_id_that_is_too_large_is_a_configuration_error() {
+    let directory = tempfile::tempdir().unwrap();
+    let mut config = crate::support::settings(directory.path());
+    config.node.id = (1 << 53) + 1;
+    let error = quorate_server::Server::start(config).await.unwrap_err().to_string();
+    assert!(error.contains("node.id") && error.contains("2^53"), "{error}");
 }

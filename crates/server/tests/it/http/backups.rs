@@ -15,7 +15,7 @@ async fn a_node_sends_one_backup_at_a_time() {
     let other = cluster.servers[0].node().backup().await.unwrap();
     let told = send(cluster.address(), get("/v1/backup")).await;
     assert_eq!((told.status, &told.headers["retry-after"]), (429, &"1".parse().unwrap()));
-    assert!(String::from_utf8_lossy(&told.body).contains("another backup is being read from this node"));
+    assert!(String::from_utf8_lossy(&told.body).contains("another backup is in progress"));
     drop(other);
     let told = send(cluster.address(), get("/v1/backup")).await;
     assert_eq!((told.status, &told.body[..8]), (200, &b"QRTESNP\n"[..]));

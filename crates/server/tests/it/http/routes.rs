@@ -14,7 +14,7 @@ async fn the_first_page_names_every_route_and_each_of_them_exists() {
         let method = route["method"].as_str().unwrap().to_owned().leak();
         let told = send(cluster.address(), get(&path).method(method)).await;
         assert!(![405, 501].contains(&told.status), "{route}");
-        let code = String::from_utf8_lossy(&told.body).contains("unknown_route");
+        let code = String::from_utf8_lossy(&told.body).contains(r#""code":"unknown_route""#);
         assert!(!code, "{route}");
     }
 }

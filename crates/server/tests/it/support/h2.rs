@@ -174,7 +174,8 @@ impl Open {
     /// Reads the rest of the response, and checks that it ends with the error `code`.
     pub(crate) async fn ends_with(&mut self, code: &str, what: &str) -> String {
         let all = self.read().await;
-        let tail = String::from_utf8_lossy(&all.as_bytes()[all.len().saturating_sub(700)..]).into_owned();
+        // A gRPC status has its message twice, once in the details.
+        let tail = String::from_utf8_lossy(&all.as_bytes()[all.len().saturating_sub(2_000)..]).into_owned();
         let forms = [format!(r#""code":"{code}""#), format!(r#""quorate-code": "{code}""#)];
         assert!(forms.iter().any(|form| tail.contains(form)), "{what} must end with {code}: {tail}");
         all

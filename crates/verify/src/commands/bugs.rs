@@ -86,12 +86,13 @@ fn copy_sources(from: &Path, to: &Path, target: &Path) -> std::io::Result<()> {
     Ok(())
 }
 
-/// Builds incrementally and without optimization: compiling takes much longer than running the few seeds.
+/// Builds incrementally with light optimization, which keeps both the rebuilds and the search for a seed short.
 fn build(workspace: &Path, target: &Path) -> anyhow::Result<PathBuf> {
     let output = Command::new(std::env::var_os("CARGO").unwrap_or_else(|| "cargo".into()))
         .args(["build", "--locked", "--package", env!("CARGO_PKG_NAME"), "--target-dir"])
         .arg(target)
         .envs([("CARGO_INCREMENTAL", "1"), ("CARGO_PROFILE_DEV_DEBUG", "false")])
+        .args(["--config", "profile.dev.opt-level=1", "--config", "profile.dev.package.'*'.opt-level=0"])
         .current_dir(workspace)
         .output()
         .context("cannot run cargo")?;
@@ -117,5 +118,13 @@ fn fails_with(binary: &Path, arguments: &str, check: &str) -> anyhow::Result<boo
     let output = Command::new(binary).args(arguments.split_whitespace()).output()?;
     let code = output.status.code();
     ensure!(code != Some(2), "{arguments}: {}", String::from_utf8_lossy(&output.stderr));
-    Ok(matches!(code, Some(10..=12)) && String::from_utf8_lossy(&output.stdout).contains(check))
+    let stdout = String::from_utf8_lossy(&output.stdout);
+    let has_failed = matches!(code, Some(10..=12));
+    if has_failed && !stdout.contains(check) {
+        let failure = stdout
+            .lines()
+            .find(|line| ["safety: ", "liveness: ", "panic: "].iter().any(|kind| line.contains(kind)));
+        eprintln!("  another check failed first: {:.200}", failure.unwrap_or_default());
+    }
+    Ok(has_failed && stdout.contains(check))
 }

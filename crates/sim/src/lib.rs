@@ -23,3 +23,4 @@ pub mod world;
 
 pub use rng::Rng;
 pub use runner::simulation::{Failure, Simulation};
+pub use world::Report;

@@ -15,19 +15,17 @@ use crate::workload::user_machine::{ApplyResult, FailedCheck, Machine, UserFacto
 use crate::world::trace::{LEGEND, Trace, TraceMode};
 use crate::world::{Report, World};
 
-/// Runs a state machine on simulated clusters, one for each seed, until a rule is broken.
+/// Tests a state machine on simulated clusters under faults, one cluster per seed.
 ///
-/// Each seed draws a cluster of one to five nodes with up to eight clients and a mix of faults: power loss, kills, partitions, lost
-/// and late messages, failing disks. Every write of a client carries a command of the machine. The following rules must hold:
+/// Each seed chooses one to five nodes, up to eight clients, and a mix of faults: power loss, kills, partitions, lost and delayed messages,
+/// and failing disks. Every client write carries a command for your state machine. Besides the checks of the engine itself, a run checks that:
 ///
-/// - all nodes give the same reply to the same command, and have the same state after it;
-/// - a client receives the reply that the nodes computed for its command;
-/// - a fresh machine that replays the log gives the same replies and has the same states;
-/// - so does a machine that is restored from its own snapshot again and again;
-/// - timers fire as in a real cluster, these rules also hold for `wake`, and a restored machine has the same next timer;
-/// - commands and replies are unchanged after encoding and decoding;
-/// - the [`invariant`](Self::invariant), after each command;
-/// - and all rules of the engine itself.
+/// - all nodes give the same reply to each command, and have the same state after it;
+/// - the client receives the reply that the nodes computed;
+/// - a new instance that replays the log behaves identically, even if it is repeatedly restored from its own snapshots;
+/// - the same holds for `wake`, and a restored instance has the same next timer;
+/// - commands and replies survive encoding and decoding;
+/// - your [`invariant`](Self::invariant) holds after each command.
 ///
 /// ```
 /// # use quorate_replica::state_machine::{Context, Snapshot, StateMachine};
@@ -66,16 +64,17 @@ type Generate<C> = dyn Fn(&mut Rng) -> C + Send + Sync;
 /// A function that inspects a state machine.
 type Inspect<S, T> = dyn Fn(&S) -> T + Send + Sync;
 
-/// The report for the first seed that broke a rule.
+/// The report for the first failing seed.
 #[derive(Clone, Debug)]
+#[non_exhaustive]
 pub struct Failure {
     /// The seed of the failing run.
     pub seed: u64,
-    /// How many seeds were run, this one included.
+    /// The number of seeds that were run, including this one.
     pub runs: u64,
     /// The violation, the entry at which it broke, and the preceding commands.
     pub message: String,
-    /// Whether the same seed ended in the same way when it was run once more.
+    /// Whether a second run of the seed failed in the same way.
     pub repeats: bool,
     /// The process exit code for this failure: 10 for a panic, 11 for a broken safety rule, 12 for no progress. The simulator's subcommands use the same codes.
     pub exit_code: u8,
@@ -244,6 +243,17 @@ where
         }
     }
 }
+
+impl<S: StateMachine> fmt::Debug for Simulation<S> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Simulation")
+            .field("seeds", &self.seeds)
+            .field("seconds", &self.seconds)
+            .finish_non_exhaustive()
+    }
+}
+
+impl std::error::Error for Failure {}
 
 impl fmt::Display for Failure {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {

@@ -56,6 +56,7 @@ pub struct World {
 
 /// The statistics of one or more runs that broke no rule.
 #[derive(Clone, Debug, Default)]
+#[non_exhaustive]
 pub struct Report {
     /// Virtual time that passed, in microseconds.
     pub simulated_us: u64,

@@ -161,7 +161,7 @@ impl Cluster {
     pub(super) fn join(&mut self, node: NodeId) -> Result<(), String> {
         let config = self.config.clone().ok_or("there is no cluster to join")?;
         if self.nodes.contains_key(&node) {
-            return Err(format!("{node} is there already"));
+            return Err(format!("{node} already exists"));
         }
         self.set_up(node, &config);
         self.restart(node)
@@ -256,7 +256,7 @@ impl Cluster {
         for fetch in ready.fetches {
             let running = self.running_node(id)?;
             let plan = running.log.plan(fetch.from, fetch.through, fetch.max_bytes);
-            let plan = plan.ok_or("the log does not hold what is wanted back")?;
+            let plan = plan.ok_or("the requested entries are not in the log")?;
             let entries = plan.read(&disk).map_err(|error| error.to_string())?;
             running.raft.step(match fetch.purpose {
                 FetchKind::Append => Input::Fetched { peer: fetch.peer, entries },
@@ -318,7 +318,7 @@ impl Cluster {
             }
             let found = SnapshotFile::open(&disk, &storage::SNAPSHOTS, restored)
                 .map_err(|error| error.to_string())?;
-            let found = found.ok_or("the snapshot that was installed is not there")?;
+            let found = found.ok_or("the installed snapshot is missing")?;
             running.applied = Applied::of_snapshot(found.meta());
             running.members = (found.meta().membership_index, Arc::clone(&found.meta().membership));
             broken(self.checks.on_restore(id, restored))?;
@@ -394,7 +394,7 @@ impl Cluster {
     }
 
     /// The disk of a node works again.
-    pub(super) fn unstall(&mut self, id: NodeId) -> Result<(), String> {
+    pub(super) fn resume(&mut self, id: NodeId) -> Result<(), String> {
         self.write(id)?;
         self.fsync(id)?;
         self.node(id)?.stalled = false;
@@ -446,7 +446,7 @@ impl Cluster {
             let Some(in_flight) = self.wire.next() else { return Ok(()) };
             self.arrive(&in_flight)?;
         }
-        Err(format!("{MAX_DELIVERIES} messages did not settle it"))
+        Err(format!("messages are still in flight after {MAX_DELIVERIES} deliveries"))
     }
 
     fn arrive(&mut self, in_flight: &InFlight) -> Result<(), String> {

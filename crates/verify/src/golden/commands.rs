@@ -78,11 +78,10 @@ pub(super) fn execute(cluster: &mut Cluster, line: &str) -> Result<(), String> {
         ("refused" | "connected", [name, peer]) => connect(cluster, command, node(name)?, node(peer)?),
         ("detect-rollback", [name]) => cluster.turn(node(name)?, vec![Input::RollbackDetected]),
         ("expect", [name, words @ ..]) => cluster.expect(node(name)?, &words.join(" ")),
-        (
-            "fill" | "free" | "stall" | "write" | "fsync" | "sync" | "unstall" | "crash" | "restart",
-            [name],
-        ) => disk(cluster, command, node(name)?),
-        _ => Err("this is no command of golden scripts".into()),
+        ("fill" | "free" | "stall" | "write" | "fsync" | "sync" | "resume" | "crash" | "restart", [name]) => {
+            disk(cluster, command, node(name)?)
+        }
+        _ => Err("unknown command".into()),
     }
 }
 
@@ -141,7 +140,7 @@ fn start(cluster: &mut Cluster, count: &str, options: &[&str]) -> Result<(), Str
     let mut config = Config { election_timeout_ticks: 10, heartbeat_ticks: 2, ..plain };
     let (mut leader, mut drift, mut greeting) = (None, None, 0);
     for option in options {
-        let (name, value) = option.split_once('=').ok_or("an option is name=value")?;
+        let (name, value) = option.split_once('=').ok_or("expected name=value")?;
         let value = number(value)?;
         let size = usize::try_from(value).map_err(|error| error.to_string())?;
         match name {
@@ -163,7 +162,7 @@ fn start(cluster: &mut Cluster, count: &str, options: &[&str]) -> Result<(), Str
                 let priority = u8::try_from(value).map_err(|error| error.to_string())?;
                 cluster.priorities.insert(node(&name["priority".len()..])?, priority);
             }
-            _ => return Err(format!("no option {name}")),
+            _ => return Err(format!("unknown option {name}")),
         }
     }
     if let Some(drift) = drift {
@@ -260,7 +259,7 @@ fn disk(cluster: &mut Cluster, command: &str, node: NodeId) -> Result<(), String
             cluster.write(node)?;
             cluster.fsync(node)
         }
-        "unstall" => cluster.unstall(node),
+        "resume" => cluster.resume(node),
         "crash" => cluster.crash(node),
         _ => cluster.restart(node),
     }
@@ -278,12 +277,12 @@ fn filter(words: &[&str]) -> Result<Filter, String> {
         [name] if name.contains('>') => Ok(Filter { kind: "any".into(), link: Some(link(name)?) }),
         [kind] => Ok(Filter { kind: (*kind).into(), link: None }),
         [kind, name] => Ok(Filter { kind: (*kind).into(), link: Some(link(name)?) }),
-        _ => Err("messages are named by a kind and a link".into()),
+        _ => Err("expected [KIND] [LINK]".into()),
     }
 }
 
 fn link(name: &str) -> Result<(NodeId, NodeId), String> {
-    let (from, to) = name.split_once('>').ok_or("a link is written 1>2")?;
+    let (from, to) = name.split_once('>').ok_or("expected a link such as 1>2")?;
     Ok((node(from)?, node(to)?))
 }
 
@@ -292,7 +291,7 @@ fn node(name: &str) -> Result<NodeId, String> {
 }
 
 fn entry_id(word: &str) -> Result<EntryId, String> {
-    let (term, index) = word.split_once(':').ok_or("an entry is written TERM:INDEX")?;
+    let (term, index) = word.split_once(':').ok_or("expected TERM:INDEX")?;
     Ok(EntryId::new(number(term)?, number(index)?))
 }
 

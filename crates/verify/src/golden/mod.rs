@@ -35,7 +35,7 @@
 //! | `write N` | N's disk writes the waiting data |
 //! | `fsync N` | N's disk syncs the written data |
 //! | `sync N` | the same as `write N`, then `fsync N` |
-//! | `unstall N` | N's disk writes and syncs automatically again |
+//! | `resume N` | N's disk writes and syncs automatically again |
 //! | `fill N` | N's disk becomes full |
 //! | `free N` | N's disk has free space again |
 //! | `crash N` | N has a power failure and loses all unsynced data |

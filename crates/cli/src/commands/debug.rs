@@ -65,7 +65,7 @@ pub(crate) async fn run(
     let mut archive = Archive::default();
     archive.add("diagnosis.json", Ok(json(&diagnosis)));
 
-    // Merge the member lists from all nodes that answered, because the list of a partitioned node may be incomplete.
+    // Merge the member lists from all nodes that responded, because the list of a partitioned node may be incomplete.
     let statuses = responses.iter().filter_map(|response| response.as_ref().ok());
     let members = statuses.flat_map(|status| &status.members).map(|member| (member.id, member.api.clone()));
     let members = members.collect::<BTreeMap<_, _>>();

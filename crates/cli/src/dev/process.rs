@@ -78,7 +78,7 @@ impl DevNode {
     /// Waits until the node's process is paused or has exited.
     pub(crate) async fn stopped_running(&self) {
         let mut state = self.state.clone();
-        // `wait_for` fails only while the whole program shuts down, so its error is ignored.
+        // `wait_for` fails only while the process shuts down, so its error is ignored.
         let _ = state.wait_for(|state| !matches!(state, ProcessState::Running { .. })).await;
     }
 

@@ -128,7 +128,7 @@ impl<'a> Runner<'a> {
 
     /// Sends the ready rows in batches.
     fn start(&mut self) {
-        // Limit a batch to half of `max_inflight`, so that the cluster can work on one batch while this program prepares the next.
+        // Limit a batch to half of `max_inflight`, so that the cluster can work on one batch while this process prepares the next.
         // Also limit the number of batches in flight: waiting rows then form a few large batches, which cost less than many small ones.
         let max_len = self.max_inflight.div_ceil(2).min(MAX_BATCH_LEN);
         let acknowledged = self.window.acknowledged();

@@ -82,7 +82,7 @@ impl Source {
             Some("csv") => false,
             Some("jsonl" | "ndjson") => true,
             Some(_) | None => {
-                let what = format!("{}: cannot tell the format from the file name", path.display());
+                let what = format!("{}: unknown file format", path.display());
                 return Err(CliError::usage(what).hint("use the extension .csv or .jsonl"));
             }
         };

@@ -10,17 +10,17 @@ use crate::support::dev::Dev;
 use crate::support::run::{Run, binary, quorate};
 use crate::support::server::Server;
 
-/// Runs the program with a token against one node. The directory `ca` has only the certificate of the authority.
+/// Runs the binary with a token against one node. The directory `ca` has only the certificate of the CA.
 fn with_token(token: &str, endpoint: &str, ca: &str, arguments: &[&str]) -> Run {
     let arguments = [&["--endpoint", endpoint, "--certs", ca], arguments].concat();
     Run::of(&binary(&arguments).env("QUORATE_TOKEN", token).output().expect("the binary runs"))
 }
 
-/// A directory with only the certificate of the authority.
+/// A directory with only the certificate of the CA.
 fn ca_alone(certs: &Path) -> String {
     let ca = certs.join("ca-alone");
     std::fs::create_dir(&ca).expect("it is new");
-    std::fs::copy(certs.join("ca.crt"), ca.join("ca.crt")).expect("the authority has a certificate");
+    std::fs::copy(certs.join("ca.crt"), ca.join("ca.crt")).expect("the CA has a certificate");
     ca.to_string_lossy().into_owned()
 }
 
@@ -70,7 +70,7 @@ fn a_leaderless_node_serves_status_but_no_data() {
     for arguments in [&["init"][..], &["node", "1"], &["client", "ann"]] {
         quorate(&[&["cert"], arguments, &["--dir", &at("certs")]].concat()).check(0, &[]);
     }
-    // Nothing answers at the peer addresses, so the node never finds a leader.
+    // Nothing responds at the peer addresses, so the node never finds a leader.
     let silent = [1, 2].map(|id| (id, TcpListener::bind("127.0.0.1:0").expect("a free port")));
     let members = silent.each_ref().map(|(id, socket)| {
         format!("{{ id = {id}, peer = \"{}\" }}", socket.local_addr().expect("it is bound"))

@@ -1,4 +1,4 @@
-//! Checks that the program accepts the flags, settings and health probes of the deployment files in `deploy/`.
+//! Checks that the binary accepts the flags, settings and health probes of the deployment files in `deploy/`.
 
 use std::io::{Read, Write};
 use std::net::TcpStream;
@@ -143,7 +143,7 @@ fn a_node_with_certificates_answers_the_probes_and_the_health_check_of_the_image
     assert!(image.contains("cargo build --locked --profile dist"), "the image must be a release build");
 }
 
-/// The status of the answer to `GET path` over TLS.
+/// The status of the response to `GET path` over TLS.
 pub(crate) fn status(address: &str, certs: &Path, path: &str) -> String {
     let config = ClientTls::open(certs).expect("the directory is whole").config();
     let name = "127.0.0.1".try_into().expect("an address");
@@ -152,6 +152,6 @@ pub(crate) fn status(address: &str, certs: &Path, path: &str) -> String {
     let mut stream = rustls::Stream::new(&mut tls, &mut connection);
     write!(stream, "GET {path} HTTP/1.1\r\nhost: {address}\r\n\r\n").expect("it reads");
     let mut response = [0; 12];
-    stream.read_exact(&mut response).expect("it answers");
+    stream.read_exact(&mut response).expect("it responds");
     String::from_utf8_lossy(&response).split(' ').nth(1).expect("a status").to_owned()
 }

@@ -24,7 +24,7 @@ fn request(address: &str, method: &str, path: &str, headers: &str) -> (u16, Stri
         format!("{method} {path} HTTP/1.1\r\nConnection: close\r\nContent-Length: 0\r\n{headers}\r\n");
     stream.write_all(request.as_bytes()).expect("it reads");
     let mut response = String::new();
-    stream.read_to_string(&mut response).expect("it answers with text");
+    stream.read_to_string(&mut response).expect("it responds with text");
     let status = response.split(' ').nth(1).and_then(|status| status.parse().ok());
     (status.expect("a status"), response.split_once("\r\n\r\n").expect("a head").1.to_owned())
 }
@@ -165,7 +165,7 @@ fn a_paused_node_blocks_neither_watches_nor_shutdown() {
     let mut reader = TcpStream::connect(&page).expect("the page listens");
     reader.write_all(format!("GET /v1/watch HTTP/1.1\r\n{host}\r\n").as_bytes()).expect("it reads");
     let mut first = [0; 12];
-    reader.read_exact(&mut first).expect("it answers");
+    reader.read_exact(&mut first).expect("it responds");
     assert_eq!(&first, b"HTTP/1.1 200");
     assert_eq!(request(&page, "POST", "/dev/nodes/1/pause", &format!("{host}{JSON}")).0, 200);
     reader.set_read_timeout(Some(DEADLINE)).expect("a timeout");

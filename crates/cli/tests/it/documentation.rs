@@ -65,7 +65,7 @@ fn examples(name: &str, dir: &Path) -> Vec<Example> {
 /// The output without values that differ from run to run: times, hashes, entry ids, rates, and the widths of columns.
 fn masked(text: &str) -> String {
     let mut lines = Vec::new();
-    // A command prints `waiting:` whenever an answer takes more than a second.
+    // A command prints `waiting:` whenever a response takes more than a second.
     for line in text.lines().filter(|line| !line.is_empty() && !line.starts_with("waiting: ")) {
         let words = line.split_whitespace().map(|word| {
             let bare = word.trim_end_matches([',', ':', '.']);
@@ -104,7 +104,7 @@ fn without_numbers_of_json(word: &str) -> String {
 /// Runs a shell script in `dir`, with the binary under test in its `PATH`.
 fn shell(script: &str, dir: &Path, endpoints: &str) -> Run {
     let binary = Path::new(env!("CARGO_BIN_EXE_quorate"));
-    let directory = binary.parent().expect("the program lies in a directory").to_string_lossy();
+    let directory = binary.parent().expect("the binary lies in a directory").to_string_lossy();
     let output = Command::new("sh")
         .args(["-c", script])
         .env_clear()

@@ -32,7 +32,7 @@ fn with_incident(nodes: u64, dir: &Path) -> Dev {
 /// Runs `quorate import` for `file` and `machine`, and checks that it succeeds. Returns the JSON report of the import.
 fn import(dev: &Dev, file: &str, machine: &str) -> Value {
     let run = dev.run(&["import", file, "--machine", machine, "-o", "json"]);
-    // Regression test: a successful import wrongly printed a "no answer" message (Q18).
+    // Regression test: a successful import wrongly printed a "no response" message (Q18).
     assert!(!run.stderr.contains("waiting") && !run.stderr.contains("no response"), "{run:#?}");
     run.check(0, &[]).json()
 }
@@ -115,7 +115,7 @@ fn an_interrupted_import_resumes() {
     }
     dev.end("-KILL");
     let code = import_child.wait().expect("the import ends").code();
-    // On a fast machine the import may have finished before the cluster was killed.
+    // On a fast host the import may have finished before the cluster was killed.
     assert!(matches!(code, Some(0 | 6 | 7)), "{code:?}");
     let dev = Dev::start(3, &data);
     let expected = expected();
@@ -261,7 +261,7 @@ fn rejections_with_expired_replies_stay_in_the_file() {
     );
     stream.write_all(request.as_bytes()).expect("it reads");
     let mut response = String::new();
-    stream.read_to_string(&mut response).expect("it answers");
+    stream.read_to_string(&mut response).expect("it responds");
     assert!(response.starts_with("HTTP/1.1 201"), "{response}");
     let again = import(&dev, &file, "lifecycle");
     assert_eq!([&again["reply_expired"], &again["rejected"]], [&json!(2), &json!(1)], "{again:#}");

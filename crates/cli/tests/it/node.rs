@@ -123,14 +123,14 @@ fn the_log_level_changes_at_runtime_and_logs_carry_trace_ids() {
         let body = format!(r#"{{"level":"{level}"}}"#);
         write!(stream, "{head}\r\ncontent-length: {}\r\n\r\n{body}", body.len()).expect("it reads");
         let mut response = String::new();
-        stream.read_to_string(&mut response).expect("it answers");
+        stream.read_to_string(&mut response).expect("it responds");
         response
     };
     assert!(set_level("loud").contains("invalid level `loud`"));
     assert!(set_level("debug").contains(r#"{"level":"debug","before":"error"}"#));
     server.run(&["create", "lifecycle/a"]).check(0, &[]);
     let run = server.run(&["propose", "lifecycle/a", "start", "--trace"]);
-    let trace = run.check(0, &["out:committed"]).stderr.trim().strip_prefix("trace ").expect("it is told");
+    let trace = run.check(0, &["out:committed"]).stderr.trim().strip_prefix("trace ").expect("it is printed");
     let line = server.until(|line| line.contains(trace));
     let line: serde_json::Value = serde_json::from_str(&line).expect("a line is JSON");
     assert_eq!((&line["level"], &line["spans"][0]["trace_id"]), (&"DEBUG".into(), &trace.into()), "{line}");
@@ -148,7 +148,7 @@ fn requests_without_their_bodies_block_no_write() {
         let mut stream = TcpStream::connect(&address).expect("the node listens");
         stream.write_all(head.as_bytes()).expect("it reads");
         let mut go_on = [0; 12];
-        stream.read_exact(&mut go_on).expect("it answers");
+        stream.read_exact(&mut go_on).expect("it responds");
         assert_eq!(&go_on, b"HTTP/1.1 100", "the node waits for the body");
         stream
     });
@@ -225,7 +225,7 @@ fn without_a_quorum_commands_explain_the_wait_and_time_out() {
     run.check(6, &words);
     server.run(&["--timeout", "3s", "get", "lifecycle/a"]).check(6, &["err:timed out waiting for a quorum"]);
     // Regression test: changes of the cluster that no leader had accepted were reported with the outcome "unknown".
-    // The node answers shortly before the timeout. A long timeout leaves that answer time to arrive on a busy machine.
+    // The node responds shortly before the timeout. A long timeout leaves that response time to arrive on a busy host.
     let endpoint = server.address();
     std::thread::scope(|scope| {
         for change in [&["remove", "3"][..], &["add", "127.0.0.1:9"], &["transfer"]] {
@@ -286,7 +286,7 @@ fn a_server_joins_a_running_cluster_by_the_address_of_any_member() {
     dev.run(&["create", "lifecycle/a"]).check(0, &["out:Init"]);
     let member = dev.endpoints.split(',').next_back().expect("it has nodes").to_owned();
     let data = dir.path().join("joined").to_string_lossy().into_owned();
-    // The node listens on all addresses of its machine, as in a container. So it needs --advertise-peer.
+    // The node listens on all addresses of its host, as in a container. So it needs --advertise-peer.
     let everywhere =
         ["--insecure", "--listen-api", "127.0.0.1:0", "--listen-peer", "0.0.0.0:0", "--log-level", "warn"];
     let arguments = [&["server", "--join", &member, "--data-dir", &data], &everywhere[..]].concat();
@@ -303,7 +303,7 @@ fn a_server_joins_a_running_cluster_by_the_address_of_any_member() {
     let endpoint =
         output.last().and_then(|line| line.split_whitespace().find(|word| word.starts_with("http://")));
     let endpoint = endpoint.expect("an address").trim_end_matches(',').to_owned();
-    // The answer was lost, but the node was added only once.
+    // The response was lost, but the node was added only once.
     let says = |words: &str| output.iter().any(|line| line.contains(words));
     assert!(says("the join request may have been applied"), "{output:#?}");
     assert!(says("node 4 of cluster") && says("peer address localhost:"), "{output:#?}");
@@ -454,7 +454,7 @@ fn an_interrupted_join_does_not_bootstrap_a_new_cluster() {
     quorate(&[&arguments[..], &members].concat()).check(2, &["err:remove cluster.members"]);
 }
 
-/// A proxy in front of a member. It drops the answer to the first request that adds a node.
+/// A proxy in front of a member. It drops the response to the first request that adds a node.
 struct LossyProxy {
     address: String,
 }

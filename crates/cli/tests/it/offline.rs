@@ -113,7 +113,7 @@ fn an_import_retries_until_its_timeout() {
     }
 }
 
-/// A node that hangs: it accepts connections and never answers. Returns its address and the first lines of all requests so far.
+/// A node that hangs: it accepts connections and never responds. Returns its address and the first lines of all requests so far.
 fn hanging_node() -> (String, Arc<Mutex<Vec<String>>>) {
     let listener = TcpListener::bind("127.0.0.1:0").expect("a free port");
     let address = listener.local_addr().expect("a bound socket has an address").to_string();
@@ -161,10 +161,10 @@ fn a_list_that_times_out_sends_no_further_request() {
     assert!(requests.iter().all(is_expected), "{requests:#?}");
 }
 
-/// Regression test: a command waited a minute for an answer without printing the reason (Q13).
+/// Regression test: a command waited a minute for a response without printing the reason (Q13).
 #[test]
 fn a_stalled_command_explains_the_wait_and_times_out() {
-    // A node that hangs: it accepts connections and never answers.
+    // A node that hangs: it accepts connections and never responds.
     let silent = TcpListener::bind("127.0.0.1:0").expect("a free port");
     let address = silent.local_addr().expect("a bound socket has an address").to_string();
     let mut child = binary(&["--endpoint", &address, "--timeout", "4s", "machine", "list"])

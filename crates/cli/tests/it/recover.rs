@@ -61,7 +61,7 @@ fn a_survivor_becomes_a_new_cluster_that_refuses_old_nodes() {
     let others = [join("second"), join("third")];
     for (server, id) in [(&first, "a"), (&others[0], "b"), (&others[1], "c")] {
         server.run(&["get", &format!("lifecycle/{id}")]).check(0, &["out:Running"]);
-        // The new cluster has the answers of the old one. So a retry gets the first answer again and is not applied twice.
+        // The new cluster has the responses of the old one. So a retry gets the first response again and is not applied twice.
         server.run(&["create", &format!("lifecycle/{id}"), "--key", id]).check(0, &["out:Init"]);
         server.run(&["propose", &format!("lifecycle/{id}"), "stop"]).check(0, &["out:Stopped"]);
         server.run(&["history", &format!("lifecycle/{id}")]).check(0, &["out:3  "]);

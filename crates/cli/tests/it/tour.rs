@@ -56,7 +56,7 @@ fn the_tour() {
     run(&["history", "lifecycle/job-1"])
         .check(0, &["out:created", "out:rejected: no_transition", r#"out:{"by":"ann"}"#]);
 
-    // On a busy machine a transfer can time out.
+    // On a busy host a transfer can time out.
     let transfer = |arguments: &[&str]| {
         let begin = Instant::now();
         loop {
@@ -173,7 +173,7 @@ fn explain_shows_each_step_on_every_node() {
             let entry = run.stdout.split("appended as entry ").nth(1).expect("it was found just now");
             terms.push(entry.split(':').next().expect("term:index").to_owned());
         }
-        // On a slow machine the leader may change between the proposals. Then the test tries again.
+        // On a slow host the leader may change between the proposals. Then the test tries again.
         terms.dedup();
         if terms.len() == 1 {
             return assert_eq!(forwarded, 2, "two of three nodes are followers");

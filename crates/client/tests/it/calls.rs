@@ -252,7 +252,7 @@ async fn a_dead_endpoint_is_skipped() {
     let list = client_of(&[dead, alive.address])
         .machines(&PageQuery::default())
         .await
-        .expect("the other one answers");
+        .expect("the other one responds");
     assert!(list.machines.is_empty());
 }
 
@@ -272,7 +272,7 @@ async fn a_silent_endpoint_is_hedged() {
         let request_id = Some(RequestId::Key(format!("k{n}")));
         let mut options = WriteOptions::default();
         options.request_id = request_id;
-        client.propose("m", "a", &start, &options).await.expect("one of two answers");
+        client.propose("m", "a", &start, &options).await.expect("one of two responds");
     }
     assert_eq!(lives.seen().len(), 6);
     let (asked, answered) = (hung.seen(), lives.seen());
@@ -328,8 +328,8 @@ async fn admin_calls_go_to_a_node_that_reaches_the_leader() {
         let mut config = config_of(&[cut_off.address, works.address]);
         config.hedge_after = Duration::from_millis(20);
         let client = Client::new(config).expect("endpoints are given");
-        assert_eq!(client.cluster().await.expect("one of two answers").leader, Some(2));
-        assert_eq!(client.remove_member(3).await.expect("one of two answers").id, 3);
+        assert_eq!(client.cluster().await.expect("one of two responds").leader, Some(2));
+        assert_eq!(client.remove_member(3).await.expect("one of two responds").id, 3);
         let changes =
             |fake: &FakeServer| fake.seen().iter().filter(|seen| seen.starts_with("DELETE ")).count();
         assert_eq!((changes(&cut_off), changes(&works)), (0, 1));
@@ -352,8 +352,8 @@ async fn a_removed_node_is_skipped() {
     let member = FakeServer::start(vec![reply(200, COMMITTED), reply(200, r#"{"machines":[]}"#)]).await;
     let client = client(&[&removed, &member]);
     let start = Propose { event: Some("start".to_owned()), ..Propose::default() };
-    client.propose("m", "a", &start, &WriteOptions::default()).await.expect("the member answers");
-    client.machines(&PageQuery::default()).await.expect("the member answers");
+    client.propose("m", "a", &start, &WriteOptions::default()).await.expect("the member responds");
+    client.machines(&PageQuery::default()).await.expect("the member responds");
     assert_eq!(member.seen().len(), 2);
 }
 
@@ -400,7 +400,7 @@ async fn two_calls(script: Vec<Step>, change: fn(&mut ClientConfig)) -> (Option<
     change(&mut config);
     let client = Client::new(config).expect("endpoints are given");
     let (propose, options) = (Propose::default(), WriteOptions::default());
-    client.propose("m", "a", &propose, &options).await.expect("the first answer");
+    client.propose("m", "a", &propose, &options).await.expect("the first response");
     // The pool takes the connection back in a background task.
     tokio::time::sleep(Duration::from_millis(50)).await;
     let second = client.propose("m", "b", &propose, &options).await;

@@ -309,7 +309,7 @@ fn the_readme_examples_print_the_documented_output() {
         cluster.wait_ready(0).unwrap();
         let page = std::fs::read_to_string(directory(language).join("README.md")).unwrap();
         let mut blocks = page.split("```").skip(1).step_by(2).map(|block| block.split_once('\n').unwrap().1);
-        let (example, shown) = (blocks.next().unwrap(), blocks.next().unwrap());
+        let (example, expected) = (blocks.next().unwrap(), blocks.next().unwrap());
         let example = example.replace("127.0.0.1:7480", &cluster.endpoint(0));
         let module = format!("\"{}\"", directory(language).join("quorate.js").display());
         let dir = tempfile::tempdir().unwrap();
@@ -318,6 +318,6 @@ fn the_readme_examples_print_the_documented_output() {
         let output = Command::new(program).arg(&file).env("PYTHONPATH", directory(language)).output();
         let output = output.unwrap_or_else(|error| panic!("cannot run {program}: {error}"));
         let stdout = String::from_utf8_lossy(&output.stdout);
-        assert_eq!(stdout, shown, "{}", String::from_utf8_lossy(&output.stderr));
+        assert_eq!(stdout, expected, "{}", String::from_utf8_lossy(&output.stderr));
     }
 }

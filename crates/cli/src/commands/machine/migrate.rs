@@ -45,7 +45,7 @@ pub(crate) async fn run(context: &mut Context, args: MigrateArgs) -> Result<Exit
         let batch = match result {
             Ok(batch) => batch,
             Err(error) => {
-                // Do not say that nothing was changed if earlier batches have moved instances.
+                // Do not report "not applied" if earlier batches have moved instances.
                 let failure = match moved > 0 && error.applied() == WasApplied::No {
                     true => CliError::new(
                         Exit::Error,

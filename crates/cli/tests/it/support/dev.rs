@@ -10,7 +10,7 @@ use crate::support::run::{Run, binary};
 /// The timeout of every wait. It is long, because its only purpose is to end a test that hangs.
 pub(crate) const DEADLINE: Duration = Duration::from_secs(180);
 
-/// The timeout of commands that must succeed. The default can expire on a busy machine.
+/// The timeout of commands that must succeed. The default can expire on a busy host.
 pub(crate) const COMMAND_TIMEOUT: &str = "1m";
 
 /// A running `quorate dev`. Killed when dropped.
@@ -40,7 +40,7 @@ impl Dev {
         let mut line = String::new();
         BufReader::new(stdout).read_line(&mut line).expect("dev writes UTF-8");
         let output: serde_json::Value =
-            serde_json::from_str(&line).expect("dev tells its nodes when it is ready");
+            serde_json::from_str(&line).expect("dev prints its nodes when it is ready");
         let apis = output.as_array().expect("a list of nodes").iter();
         let apis = apis.map(|node| node["api"].as_str().expect("each has an address"));
         let endpoints = apis.collect::<Vec<_>>().join(",");
@@ -48,7 +48,7 @@ impl Dev {
         Dev { child, endpoints, console }
     }
 
-    /// Runs the program against this cluster.
+    /// Runs the binary against this cluster.
     pub(crate) fn run(&self, arguments: &[&str]) -> Run {
         let output = self.command(arguments).output().expect("the binary runs");
         Run::of(&output)

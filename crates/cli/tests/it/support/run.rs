@@ -1,4 +1,4 @@
-//! Runs the program once and checks its output.
+//! Runs the binary once and checks its output.
 
 use std::ffi::OsStr;
 use std::path::Path;
@@ -19,7 +19,7 @@ pub(crate) fn binary<A: AsRef<OsStr>>(arguments: &[A]) -> Command {
     command
 }
 
-/// Runs the program to its end.
+/// Runs the binary to its end.
 pub(crate) fn quorate<A: AsRef<OsStr>>(arguments: &[A]) -> Run {
     Run::of(&binary(arguments).output().expect("the binary runs"))
 }

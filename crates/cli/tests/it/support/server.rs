@@ -73,7 +73,7 @@ impl Drop for Server {
     }
 }
 
-/// The lines on stderr. A thread reads them all the time, so that the program never waits.
+/// The lines on stderr. A thread reads them all the time, so that the binary never waits.
 fn lines(stderr: ChildStderr) -> mpsc::Receiver<String> {
     let (sender, lines) = mpsc::sync_channel(MAX_LINES);
     std::thread::spawn(move || {

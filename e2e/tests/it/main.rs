@@ -9,5 +9,6 @@ mod console;
 mod faults;
 mod features;
 mod harness;
+mod interop;
 mod operations;
 mod workload;

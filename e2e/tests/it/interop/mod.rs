@@ -1,0 +1,9 @@
+//! Quorate with third-party tools. `.ci/install-tools` installs them, and the scripts that drive
+//! them are in `e2e/interop`.
+
+mod generated_clients;
+mod grpcurl;
+mod proxies;
+mod sse;
+mod tools;
+mod traces;

@@ -49,7 +49,7 @@ mod tests;
 pub use config::{
     AccessSettings, AdvertiseSettings, ClusterSettings, ConfigError, EffectiveSetting, InvalidSetting,
     LimitSettings, ListenSettings, LogFormat, LogSettings, MemberSettings, NodeSettings, Origin, Override,
-    ReadMode, ReadSettings, ServerConfig, TimeoutSettings, TlsSettings, TraceSettings, WebhookSettings,
+    ReadSettings, ServerConfig, TimeoutSettings, TlsSettings, TraceSettings, WebhookSettings,
 };
 pub use grpc::proto;
 pub use http::console_file;

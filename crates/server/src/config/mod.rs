@@ -30,7 +30,7 @@ pub use self::load::{Origin, Override};
 pub use self::reference::EffectiveSetting;
 pub use self::sections::{
     AccessSettings, AdvertiseSettings, ClusterSettings, LimitSettings, ListenSettings, LogFormat,
-    LogSettings, MemberSettings, NodeSettings, ReadMode, ReadSettings, TimeoutSettings, TlsSettings,
+    LogSettings, MemberSettings, NodeSettings, ReadSettings, TimeoutSettings, TlsSettings,
     TraceSettings, WebhookSettings,
 };
 pub(crate) use self::validate::parse_log_filter;
@@ -103,10 +103,7 @@ impl ServerConfig {
         config.proposal_timeout = timeouts.proposal;
         config.read_timeout = timeouts.read;
         config.max_clock_drift_percent = reads.max_clock_drift_percent;
-        config.read_mode = match reads.mode {
-            ReadMode::ReadIndex => quorate::ReadMode::ReadIndex,
-            ReadMode::Lease => quorate::ReadMode::Lease,
-        };
+        config.read_mode = reads.mode;
         config
     }
 }

@@ -6,10 +6,11 @@
 use std::path::PathBuf;
 use std::time::Duration;
 
+use quorate::ReadMode;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-use super::value::{self, List, Optional, Size, Time};
+use super::value::{self, List, Mode, Optional, Size, Time};
 
 /// The `[node]` section.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize, JsonSchema)]
@@ -267,7 +268,7 @@ impl Default for TimeoutSettings {
 pub struct ReadSettings {
     /// How the leader confirms a linearizable read: `read_index` asks a quorum, and `lease` saves
     /// that round trip by relying on bounded clock drift.
-    #[serde(deserialize_with = "value::variant")]
+    #[serde(with = "Mode")]
     pub mode: ReadMode,
     /// With leases, how much faster one node's clock may run than another's, from 1 to 100 percent.
     pub max_clock_drift_percent: u64,
@@ -278,17 +279,6 @@ impl Default for ReadSettings {
         let max_clock_drift_percent = quorate::Config::default().max_clock_drift_percent;
         Self { mode: ReadMode::ReadIndex, max_clock_drift_percent }
     }
-}
-
-/// The value of `reads.mode`.
-#[derive(Copy, Clone, PartialEq, Eq, Debug, Serialize, Deserialize, JsonSchema)]
-#[serde(rename_all = "snake_case")]
-#[non_exhaustive]
-pub enum ReadMode {
-    /// Confirm leadership with a quorum for each batch of reads.
-    ReadIndex,
-    /// Serve reads locally while the leader holds a lease.
-    Lease,
 }
 
 /// The `[webhooks]` section.

@@ -10,6 +10,7 @@ use std::str::FromStr;
 use std::time::Duration;
 
 use bytesize::{ByteSize, GIB, KIB, MIB};
+use quorate::ReadMode;
 use schemars::{JsonSchema, Schema, SchemaGenerator, json_schema};
 use serde::de::value::SeqAccessDeserializer;
 use serde::de::{DeserializeOwned, Error, IntoDeserializer, SeqAccess, Visitor};
@@ -73,6 +74,23 @@ impl Optional {
     }
 }
 
+/// A [`ReadMode`] by name.
+pub(super) struct Mode;
+
+impl Mode {
+    pub(super) fn deserialize<'de, D: Deserializer<'de>>(input: D) -> Result<ReadMode, D::Error> {
+        match String::deserialize(input)?.as_str() {
+            "read_index" => Ok(ReadMode::ReadIndex),
+            "lease" => Ok(ReadMode::Lease),
+            other => Err(Error::unknown_variant(other, &["read_index", "lease"])),
+        }
+    }
+
+    pub(super) fn serialize<S: Serializer>(mode: &ReadMode, output: S) -> Result<S::Ok, S::Error> {
+        output.serialize_str(if *mode == ReadMode::Lease { "lease" } else { "read_index" })
+    }
+}
+
 /// An array, or a string of comma-separated items.
 pub(super) struct List;
 
@@ -124,7 +142,7 @@ macro_rules! describe {
     )*};
 }
 
-describe!(Size => "size", Time => "duration", Optional => "string", List => "list");
+describe!(Size => "size", Time => "duration", Optional => "string", List => "list", Mode => "string");
 
 /// Reads an enum by name. Unlike the `config` crate's own error, serde's lists the valid names.
 pub(super) fn variant<'de, D: Deserializer<'de>, T: DeserializeOwned>(input: D) -> Result<T, D::Error> {

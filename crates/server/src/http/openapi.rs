@@ -211,6 +211,7 @@ fn add_common_responses(method: &Method, operation: &Operation, target: &mut Val
 /// openapi-python-client 0.29 cannot combine with `oneOf`.
 fn flatten_schemas(schemas: &mut Value) {
     let original = schemas.clone();
+    let mut named_variants = Vec::new();
     for (name, schema) in schemas.as_object_mut().into_iter().flatten() {
         if schema.get("allOf").or(schema.get("oneOf")).is_none() {
             continue;
@@ -220,18 +221,31 @@ fn flatten_schemas(schemas: &mut Value) {
         *schema = if variants.len() == 1 {
             variants.remove(0)
         } else {
-            // Code generators name the variants after their titles.
-            for variant in &mut variants {
-                let tag =
-                    ["outcome", "step"].iter().find_map(|tag| variant["properties"][tag]["enum"][0].as_str());
-                variant["title"] = format!("{name} {}", tag.unwrap_or("error")).into();
-            }
-            json!({ "oneOf": variants })
+            // Each variant becomes a component. openapi-python-client 0.29 drops an inline variant
+            // that has an inline object as a property.
+            let references = variants.into_iter().map(|variant| {
+                let name = format!("{name}_{}", variant_name(&variant));
+                let reference = json!({ "$ref": format!("#/components/schemas/{name}") });
+                named_variants.push((name, variant));
+                reference
+            });
+            json!({ "oneOf": references.collect::<Vec<_>>() })
         };
         if let Some(description) = description {
             schema["description"] = description;
         }
     }
+    for (name, variant) in named_variants {
+        debug_assert!(schemas.get(&name).is_none(), "two schemas are named {name}");
+        schemas[name] = variant;
+    }
+}
+
+/// A variant is named after its tag. Only errors and the end line of a batch have none.
+fn variant_name(variant: &Value) -> &str {
+    let properties = &variant["properties"];
+    let tag = ["outcome", "step"].iter().find_map(|tag| properties[tag]["enum"][0].as_str());
+    tag.unwrap_or(if properties.get("complete").is_some() { "end" } else { "error" })
 }
 
 /// Expands an object schema into its alternatives, none of which uses `$ref`, `oneOf` or `allOf` at

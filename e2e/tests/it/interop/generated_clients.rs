@@ -57,5 +57,7 @@ fn download_openapi(cluster: &Cluster, dir: &Path) {
 
 /// Restoring verifies the checksums of the file that the client saved.
 fn check_backup(dir: &Path) {
-    run(Command::new(quorate().unwrap()).args(["backup", "restore", "backup", "--data-dir", "restored"]).current_dir(dir));
+    run(Command::new(quorate().unwrap())
+        .args(["backup", "restore", "backup", "--data-dir", "restored"])
+        .current_dir(dir));
 }

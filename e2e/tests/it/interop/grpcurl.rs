@@ -28,7 +28,8 @@ fn define_reports_the_errors_in_a_definition() {
     let states = json!({ "A": { "on": { "go": "Nowhere", "leave": "Elsewhere" } } });
     let definition = json!({ "format": 1, "machine": "m", "version": 1, "initial": "A", "states": states });
     let request = json!({ "machine": "m", "definition": definition.to_string() }).to_string();
-    let (status, output) = process::output(&mut grpcurl(&cluster, "quorate.v1.Quorate/Define", &request)).unwrap();
+    let (status, output) =
+        process::output(&mut grpcurl(&cluster, "quorate.v1.Quorate/Define", &request)).unwrap();
     assert!(!status.success(), "{output}");
     for expected in ["InvalidArgument", "Nowhere", "Elsewhere"] {
         assert!(output.contains(expected), "{expected} is missing in {output}");

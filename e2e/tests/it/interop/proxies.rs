@@ -45,7 +45,12 @@ impl Proxy {
                 fastcgi_temp_path temp; scgi_temp_path temp; uwsgi_temp_path temp;
                 server { listen $listen; location / { proxy_pass http://$node; } }
             }";
-        Proxy::start(Command::new("nginx"), &["-e", "stderr", "-p", "$dir", "-c", "nginx.conf"], "nginx.conf", config)
+        Proxy::start(
+            Command::new("nginx"),
+            &["-e", "stderr", "-p", "$dir", "-c", "nginx.conf"],
+            "nginx.conf",
+            config,
+        )
     }
 
     /// The timeouts are those of Debian's `haproxy.cfg`. HAProxy itself has no defaults for them.
@@ -168,8 +173,9 @@ fn feed_through_traefik() {
 #[test]
 #[ignore = "needs HAProxy and grpcio-tools"]
 fn an_idle_grpc_watch_survives_haproxy_and_resumes() {
-    let proxy =
-        Proxy::haproxy_with("timeout client 15s\ntimeout server 15s\nbind $listen\nserver node $node proto h2");
+    let proxy = Proxy::haproxy_with(
+        "timeout client 15s\ntimeout server 15s\nbind $listen\nserver node $node proto h2",
+    );
     let dir = grpc_project();
     run(python().arg(script("grpc_python.py")).args(["idle-watch", &proxy.address]).current_dir(&dir));
 }

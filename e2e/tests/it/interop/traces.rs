@@ -91,7 +91,8 @@ fn one_trace_shows_a_proposal_on_three_nodes() {
             ("traceparent", &*format!("00-{trace}-{CLIENT_SPAN}-01")),
             ("baggage", "tenant=7;ttl=1, user=ann%20b"),
         ];
-        let response = post(&cluster, follower, &format!("{INSTANCES}/a/proposals"), &headers, r#"{"event":"start"}"#);
+        let response =
+            post(&cluster, follower, &format!("{INSTANCES}/a/proposals"), &headers, r#"{"event":"start"}"#);
         assert!(!response.contains("explain"), "{response}");
         if !matches!(http::status(&response), Some(200 | 409)) {
             continue;
@@ -99,8 +100,12 @@ fn one_trace_shows_a_proposal_on_three_nodes() {
         receiver.wait_for(|span| span.trace == trace && span.parent == CLIENT_SPAN);
         // The `leader` span ends after its children, so they have been exported by now.
         let on_leader = receiver.wait_for(|span| span.trace == trace && span.name == "leader");
-        let (spans, others): (Vec<_>, Vec<_>) = receiver.spans().into_iter().partition(|span| span.trace == trace);
-        assert!(others.iter().all(|span| span.trace < trace), "an unsampled request was exported: {others:?}");
+        let (spans, others): (Vec<_>, Vec<_>) =
+            receiver.spans().into_iter().partition(|span| span.trace == trace);
+        assert!(
+            others.iter().all(|span| span.trace < trace),
+            "an unsampled request was exported: {others:?}"
+        );
         if spans.len() >= 6 && on_leader.exporter() == format!("n{}", leader + 1) {
             return check_tree(&spans, follower, leader);
         }
@@ -163,8 +168,14 @@ fn the_otel_variables_configure_mutual_tls_headers_compression_and_sampling() {
     create(&cluster, "a");
     let span = receiver.wait_for(|span| span.name == "POST /v1/machines/{machine}/instances");
     assert_eq!(span.parent, "");
-    assert_eq!([&span.headers["authorization"], &span.headers["content-encoding"]], ["Bearer secret", "gzip"]);
-    assert_eq!([&span.resource["service.name"], &span.resource["deployment.environment.name"]], ["orders", "test"]);
+    assert_eq!(
+        [&span.headers["authorization"], &span.headers["content-encoding"]],
+        ["Bearer secret", "gzip"]
+    );
+    assert_eq!(
+        [&span.resource["service.name"], &span.resource["deployment.environment.name"]],
+        ["orders", "test"]
+    );
     assert!(receiver.spans().iter().all(|span| !span.name.contains("/readyz")), "probes are not traced");
 }
 
@@ -189,9 +200,11 @@ fn buffered_spans_are_exported_at_shutdown() {
 #[test]
 fn without_its_collector_a_node_serves_and_counts_the_lost_spans() {
     let endpoint = format!("http://{}", free_address().unwrap());
-    let cluster = start_cluster(1, &[("QUORATE_TRACES__ENDPOINT", &endpoint), ("QUORATE_TRACES__SAMPLE_ONE_IN", "1")]);
+    let cluster =
+        start_cluster(1, &[("QUORATE_TRACES__ENDPOINT", &endpoint), ("QUORATE_TRACES__SAMPLE_ONE_IN", "1")]);
     create(&cluster, "a");
-    wait_until("spans are dropped", || cluster.metric(0, "quorate_spans_dropped_total").unwrap() > 0).unwrap();
+    wait_until("spans are dropped", || cluster.metric(0, "quorate_spans_dropped_total").unwrap() > 0)
+        .unwrap();
     cluster.wait_log(0, "cannot export traces").unwrap();
 }
 

@@ -35,8 +35,7 @@ fn revocation_takes_effect_on_all_nodes_immediately() {
         let at = ["--endpoint", nodes[0], "--certs", &operator, "token"];
         quorate(&[&at[..], arguments].concat())
     };
-    token(&["create", "ci", "--role", "proposer"])
-        .check(3, &["err:would have no operator", "err:--certificate"]);
+    token(&["create", "ci", "--role", "proposer"]).check(3, &["err:with no operator", "err:--certificate"]);
     // Regression test. Until the cluster has an operator, every client certificate has operator rights. A caller that made another user the first
     // operator lost these rights and was locked out.
     token(&["create", "ann", "--role", "operator", "--certificate"])
@@ -48,8 +47,7 @@ fn revocation_takes_effect_on_all_nodes_immediately() {
         .check(0, &["out:operator"]);
     let made = token(&["create", "ci", "--role", "proposer:life"]);
     let secret = made.check(0, &["err:cannot be shown again"]).stdout.trim().to_owned();
-    token(&["create", "ci", "--role", "proposer"])
-        .check(3, &["err:another principal", "err:token revoke ci"]);
+    token(&["create", "ci", "--role", "proposer"]).check(3, &["err:already exists", "err:token revoke ci"]);
     token(&["list"]).check(0, &["out:proposer:life", "out:certificate"]);
     for (node, id) in nodes.iter().zip(["a", "b", "c"]) {
         let target = format!("lifecycle/{id}");
@@ -57,9 +55,9 @@ fn revocation_takes_effect_on_all_nodes_immediately() {
     }
     token(&["revoke", "ci"]).check(0, &["out:on all nodes"]);
     for node in &nodes {
-        with_token(&secret, node, &ca, &["get", "lifecycle/a"]).check(1, &["err:the token is not valid"]);
+        with_token(&secret, node, &ca, &["get", "lifecycle/a"]).check(1, &["err:the token is invalid"]);
     }
-    token(&["revoke", "dev"]).check(3, &["err:would have no operator"]);
+    token(&["revoke", "dev"]).check(3, &["err:with no operator"]);
 }
 
 /// Regression test: a node that could not read the roles of a certificate served requests for data as if the client had no roles.
@@ -83,8 +81,8 @@ fn a_leaderless_node_serves_status_but_no_data() {
     for path in ["/v1/cluster", "/metrics", "/v1/access"] {
         assert_eq!(get("certs/client-ann", path), "200", "{path}");
     }
-    // The parameters are invalid, so a request that passes the check of roles gets the status 400.
-    for path in ["/v1/machines?limit=x", "/v1/watch?from=x"] {
+    // These values are validated after the role check, so an authorized request gets 400.
+    for path in ["/v1/machines?limit=0", "/v1/watch?from=x"] {
         assert_eq!([get("certs/client-ann", path), get("certs/node-1", path)], ["503", "400"], "{path}");
     }
 }

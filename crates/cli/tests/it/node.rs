@@ -319,8 +319,8 @@ fn a_server_joins_a_running_cluster_by_the_address_of_any_member() {
     dev.run(&["cluster", "remove", "4"]).check(3, &["err:not a member"]);
     dev.run(&["cluster", "add", "127.0.0.1:9", "--id", "4"]).check(3, &["err:never reused", "err:5"]);
     // Regression test: `cluster add` accepted a node id so large that the log could not be opened again (Q08).
-    for id in ["18446744073709551615", "9007199254740993", "9007199254740992"] {
-        dev.run(&["cluster", "add", "127.0.0.1:9", "--id", id]).check(3, &["err:id"]);
+    for (id, exit) in [("18446744073709551615", 2), ("9007199254740993", 2), ("9007199254740992", 3)] {
+        dev.run(&["cluster", "add", "127.0.0.1:9", "--id", id]).check(exit, &["err:id"]);
     }
     let words = ["out:n5", "err:must support feature level 1", "err:--id 5 --listen-peer 127.0.0.1:9"];
     dev.run(&["cluster", "add", "127.0.0.1:9", "--learner"]).check(0, &words);

@@ -41,7 +41,7 @@ fn tls_requires_a_valid_client_certificate() {
     with(&format!("{certs}/client-alice")).check(1, &["err:tls.crt"]);
     std::fs::remove_file(format!("{certs}/client-alice/tls.key")).expect("it is there");
     with(&format!("{certs}/client-alice"))
-        .check(1, &["err:clients that show a certificate", "err:quorate cert client"]);
+        .check(1, &["err:requires a client certificate", "err:quorate cert client"]);
     server.run(&["get", "lifecycle/a"]).check(2, &["err:this node requires TLS", "err:https://"]);
 
     // The node disconnects a client that never finishes its TLS handshake.

@@ -45,6 +45,8 @@ pub(super) fn reflection() -> ServerReflectionServer<impl ServerReflection> {
     let builder = DESCRIPTORS
         .into_iter()
         .fold(builder, |builder, set| builder.register_encoded_file_descriptor_set(set));
+    // grpcurl can decode the details of an error only if reflection describes them.
+    let builder = builder.register_encoded_file_descriptor_set(tonic_types::pb::FILE_DESCRIPTOR_SET);
     builder.build_v1().expect("a generated descriptor is valid")
 }
 

@@ -33,7 +33,7 @@ impl Service {
             None => passed,
         };
         let leader = match status.leader {
-            Some(leader) => pass("leader", format!("node {leader} is the leader")),
+            Some(leader) => pass("leader", format!("node {} is the leader", leader.get())),
             None => fail("leader", "no leader is known"),
         };
         // Write errors other than a full disk stop the node, which the first check reports.

@@ -23,12 +23,12 @@ pub struct InvalidSetting {
 }
 
 impl ConfigError {
-    pub(crate) fn new(key: &str, message: impl ToString) -> Self {
+    pub(crate) fn new(key: &str, message: impl fmt::Display) -> Self {
         Self { errors: vec![InvalidSetting::new(key, message)] }
     }
 
     /// An error that does not belong to one setting.
-    pub(crate) fn other(message: impl ToString) -> Self {
+    pub(crate) fn other(message: impl fmt::Display) -> Self {
         Self { errors: vec![InvalidSetting::other(message)] }
     }
 
@@ -38,15 +38,15 @@ impl ConfigError {
 }
 
 impl InvalidSetting {
-    pub(super) fn new(key: &str, message: impl ToString) -> Self {
+    pub(super) fn new(key: &str, message: impl fmt::Display) -> Self {
         Self { key: Some(key.to_owned()), ..Self::other(message) }
     }
 
-    pub(super) fn other(message: impl ToString) -> Self {
+    pub(super) fn other(message: impl fmt::Display) -> Self {
         Self { location: None, key: None, message: message.to_string() }
     }
 
-    pub(super) fn at(self, location: impl ToString) -> Self {
+    pub(super) fn at(self, location: impl fmt::Display) -> Self {
         Self { location: Some(location.to_string()), ..self }
     }
 }

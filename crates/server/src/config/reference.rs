@@ -51,10 +51,11 @@ impl ServerConfig {
     fn value_of(&self, key: &str) -> String {
         // Serialization fails only for a path that is not UTF-8, which `load` cannot produce.
         let values = serde_json::to_value(self).unwrap_or_default();
-        match key.split('.').fold(&values, |value, name| &value[name]) {
-            Value::Null => String::new(),
-            value => value.as_str().map_or_else(|| value.to_string(), str::to_owned),
+        let value = key.split('.').fold(&values, |value, name| &value[name]);
+        if value.is_null() {
+            return String::new();
         }
+        value.as_str().map_or_else(|| value.to_string(), str::to_owned)
     }
 }
 

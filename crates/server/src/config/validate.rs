@@ -1,5 +1,6 @@
 //! Checks that types cannot express. They also cover settings that were built in code.
 
+use std::fmt;
 use std::net::ToSocketAddrs;
 
 use quorate_api::access::check_principal;
@@ -14,11 +15,11 @@ use super::{ConfigError, InvalidSetting, ServerConfig};
 struct Errors(Vec<InvalidSetting>);
 
 impl Errors {
-    fn require(&mut self, holds: bool, key: &str, message: impl ToString) {
+    fn require(&mut self, holds: bool, key: &str, message: impl fmt::Display) {
         self.check(key, if holds { Ok(()) } else { Err(message) });
     }
 
-    fn check<T>(&mut self, key: &str, result: Result<T, impl ToString>) {
+    fn check<T>(&mut self, key: &str, result: Result<T, impl fmt::Display>) {
         self.0.extend(result.err().map(|message| InvalidSetting::new(key, message)));
     }
 }

@@ -3,7 +3,7 @@
 use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value};
 
-use crate::outcome::{AnswerFields, Outcome};
+use crate::outcome::{ResponseFields, Outcome};
 use crate::problem::{Problem, ProblemCode, WasApplied};
 use crate::proposal::Expect;
 
@@ -39,16 +39,16 @@ pub struct Mutation {
     pub request: Option<String>,
 }
 
-/// One line of a batch response: the fields of `answer`, and the request line to which they belong.
+/// One line of a batch response: the fields of `result`, and the request line to which they belong.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
-#[serde(try_from = "AnswerFields")]
+#[serde(try_from = "ResponseFields")]
 pub struct LineResponse {
     /// The number of the request line, from 1. Blank lines are counted, but get no response.
     pub line: u64,
     /// The outcome or the error of that line.
     #[serde(flatten)]
-    pub answer: BatchAnswer,
+    pub result: LineResult,
 }
 
 /// The last line of a batch response. A response without it was cut, and the lines without a response may have been applied.
@@ -67,36 +67,36 @@ pub struct BatchEnd {
 /// The response to one line of a batch request.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
-#[serde(untagged, try_from = "AnswerFields")]
-pub enum BatchAnswer {
+#[serde(untagged, try_from = "ResponseFields")]
+pub enum LineResult {
     /// This line of the batch request has an outcome: created, committed, ignored or rejected.
     Outcome(Outcome),
     /// This line of the batch failed with an error. The other lines still get their own responses.
     Problem(Problem),
 }
 
-impl TryFrom<AnswerFields> for LineResponse {
+impl TryFrom<ResponseFields> for LineResponse {
     type Error = &'static str;
 
-    fn try_from(fields: AnswerFields) -> Result<LineResponse, &'static str> {
+    fn try_from(fields: ResponseFields) -> Result<LineResponse, &'static str> {
         let line = fields.line.ok_or("the response has no line number")?;
-        Ok(LineResponse { line, answer: fields.try_into()? })
+        Ok(LineResponse { line, result: fields.try_into()? })
     }
 }
 
-impl TryFrom<AnswerFields> for BatchAnswer {
+impl TryFrom<ResponseFields> for LineResult {
     type Error = &'static str;
 
-    fn try_from(fields: AnswerFields) -> Result<BatchAnswer, &'static str> {
+    fn try_from(fields: ResponseFields) -> Result<LineResult, &'static str> {
         if fields.outcome.is_none() {
             let code = serde_json::from_value(fields.code.into()).unwrap_or(ProblemCode::Other);
             let problem =
                 Problem::new(code, fields.detail.unwrap_or_default(), fields.hint.unwrap_or_default());
-            return Ok(BatchAnswer::Problem(Problem {
+            return Ok(LineResult::Problem(Problem {
                 applied: fields.applied.unwrap_or(WasApplied::Unknown),
                 ..problem
             }));
         }
-        fields.outcome().map(BatchAnswer::Outcome).ok_or(AnswerFields::INCOMPLETE)
+        fields.outcome().map(LineResult::Outcome).ok_or(ResponseFields::INCOMPLETE)
     }
 }

@@ -202,7 +202,7 @@ fn broken_link(from: u64, failed: &MemberFailed, both_ways: bool) -> Finding {
         let what = format!("the connection from node {from} to node {id}{at_address} is rejected: {reason}");
         return finding(FindingCode::Rejected, Some(*id), what, REJECTED_ACTION);
     }
-    let back = if both_ways { format!(" or vice versa") } else { String::new() };
+    let back = if both_ways { " or vice versa" } else { "" };
     finding(
         FindingCode::PartialPartition,
         Some(*id),

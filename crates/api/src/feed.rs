@@ -51,12 +51,12 @@ pub struct Position {
     /// A number that identifies the cluster. It changes when the cluster is restored from a backup.
     pub cluster: u32,
     /// The log index of the event, and its number within that log entry.
-    pub place: Place,
+    pub place: LogPosition,
 }
 
 /// The position of an event within one cluster: a log index, and a number within that log entry.
 #[derive(Copy, Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Debug, Default)]
-pub struct Place {
+pub struct LogPosition {
     /// The index of the log entry that caused the event.
     pub index: u64,
     /// The number of the event within its log entry. One entry can cause several events.
@@ -77,7 +77,7 @@ impl std::error::Error for PositionError {}
 
 impl fmt::Display for Position {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let Position { cluster, place: Place { index, sub } } = self;
+        let Position { cluster, place: LogPosition { index, sub } } = self;
         write!(f, "{cluster:08x}-{index}.{sub}")
     }
 }
@@ -92,7 +92,7 @@ impl FromStr for Position {
             let digits = |part: &str| part.bytes().all(|byte| byte.is_ascii_digit());
             let is_hex = cluster.len() == 8 && cluster.bytes().all(|byte| byte.is_ascii_hexdigit());
             (is_hex && digits(index) && digits(sub)).then_some(())?;
-            let place = Place { index: index.parse().ok()?, sub: sub.parse().ok()? };
+            let place = LogPosition { index: index.parse().ok()?, sub: sub.parse().ok()? };
             Some(Position { cluster: u32::from_str_radix(cluster, 16).ok()?, place })
         };
         read().ok_or(PositionError)

@@ -5,14 +5,14 @@
 
 use serde::{Deserialize, Serialize};
 
-use crate::meaning::{Exit, Meaning, of};
 use crate::problem::WasApplied;
+use crate::status_codes::{Exit, StatusCodes, of};
 
 /// The response to a proposal: the outcome and, with `?explain=true`, a trace of the proposal through the cluster.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
-#[serde(try_from = "AnswerFields")]
-pub struct Answer {
+#[serde(try_from = "ResponseFields")]
+pub struct ProposalResponse {
     /// Whether the proposal was committed, ignored or rejected.
     #[serde(flatten)]
     pub outcome: Outcome,
@@ -24,7 +24,7 @@ pub struct Answer {
 /// A deserialization helper with the fields of all kinds of responses, so that a client parses a response in one pass.
 /// Serde's derived code for a tagged enum would first buffer the whole response.
 #[derive(Deserialize)]
-pub(crate) struct AnswerFields {
+pub(crate) struct ResponseFields {
     pub(crate) line: Option<u64>,
     pub(crate) outcome: Option<OutcomeKind>,
     machine: Option<String>,
@@ -54,13 +54,13 @@ pub(crate) enum OutcomeKind {
     Rejected,
 }
 
-impl AnswerFields {
+impl ResponseFields {
     /// The error message for a response that lacks a required field.
     pub(crate) const INCOMPLETE: &str = "the answer lacks a field that its outcome needs";
 
     pub(crate) fn outcome(self) -> Option<Outcome> {
-        let AnswerFields { machine, id, event, from, to, state, allowed, .. } = self;
-        let AnswerFields { revision, version, index, term, .. } = self;
+        let ResponseFields { machine, id, event, from, to, state, allowed, .. } = self;
+        let ResponseFields { revision, version, index, term, .. } = self;
         Some(match self.outcome? {
             OutcomeKind::Created => Outcome::Created(Created {
                 machine: machine?,
@@ -96,13 +96,13 @@ impl AnswerFields {
     }
 }
 
-impl TryFrom<AnswerFields> for Answer {
+impl TryFrom<ResponseFields> for ProposalResponse {
     type Error = &'static str;
 
-    fn try_from(mut fields: AnswerFields) -> Result<Answer, &'static str> {
-        Ok(Answer {
+    fn try_from(mut fields: ResponseFields) -> Result<ProposalResponse, &'static str> {
+        Ok(ProposalResponse {
             explain: fields.explain.take(),
-            outcome: fields.outcome().ok_or(AnswerFields::INCOMPLETE)?,
+            outcome: fields.outcome().ok_or(ResponseFields::INCOMPLETE)?,
         })
     }
 }
@@ -242,7 +242,7 @@ pub enum RejectionCode {
 
 impl RejectionCode {
     /// Every code with its name in JSON, its HTTP status and its exit code, in the order of the variants.
-    pub const TABLE: [(RejectionCode, &'static str, Meaning); 15] = [
+    pub const TABLE: [(RejectionCode, &'static str, StatusCodes); 15] = [
         (RejectionCode::MachineNotFound, "machine_not_found", of(404, Exit::NotFound)),
         (RejectionCode::InstanceNotFound, "instance_not_found", of(404, Exit::NotFound)),
         (RejectionCode::AlreadyExists, "already_exists", of(409, Exit::Conflict)),
@@ -273,7 +273,7 @@ impl RejectionCode {
     }
 
     /// The HTTP status and the exit code of a rejection.
-    pub const fn meaning(self) -> Meaning {
+    pub const fn status_codes(self) -> StatusCodes {
         let place = self as usize;
         if place < RejectionCode::TABLE.len() {
             RejectionCode::TABLE[place].2
@@ -295,11 +295,11 @@ impl RejectionCode {
 
 impl Outcome {
     /// Returns the HTTP status and the CLI exit code for this outcome.
-    pub const fn meaning(&self) -> Meaning {
+    pub const fn status_codes(&self) -> StatusCodes {
         match self {
             Outcome::Created(_) => of(201, Exit::Ok),
             Outcome::Committed(_) | Outcome::Ignored(_) => of(200, Exit::Ok),
-            Outcome::Rejected(rejection) => rejection.code.meaning(),
+            Outcome::Rejected(rejection) => rejection.code.status_codes(),
         }
     }
 

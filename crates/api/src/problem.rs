@@ -5,7 +5,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::cluster::HealthCheck;
 use crate::definition::DefinitionError;
-use crate::meaning::{Exit, Meaning, of};
+use crate::status_codes::{Exit, StatusCodes, of};
 
 /// The media type of a [`Problem`] (RFC 9457, section 3).
 pub const MEDIA_TYPE: &str = "application/problem+json";
@@ -154,7 +154,7 @@ pub enum HintCode {
 
 impl ProblemCode {
     /// The HTTP status and the exit code of a problem.
-    pub const fn meaning(self) -> Meaning {
+    pub const fn status_codes(self) -> StatusCodes {
         match self {
             ProblemCode::InvalidArgument => of(400, Exit::Usage),
             ProblemCode::Unauthenticated => of(401, Exit::Error),
@@ -202,8 +202,8 @@ impl Problem {
 
     /// Returns the HTTP status and the exit code of this problem. If the request was applied or may have been, the exit code is `Applied` or
     /// `Unknown` for every kind of problem. This warns scripts that a retry could apply the request twice.
-    pub const fn meaning(&self) -> Meaning {
-        let Meaning { status, exit } = self.code.meaning();
+    pub const fn status_codes(&self) -> StatusCodes {
+        let StatusCodes { status, exit } = self.code.status_codes();
         match self.applied {
             WasApplied::No => of(status, exit),
             WasApplied::Unknown => of(status, Exit::Unknown),

@@ -11,21 +11,21 @@ pub const RESERVED_KEY_PREFIX: &str = "$serde_json::private::";
 
 /// A duplicate key in a JSON text, or a number that a parser would round.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub struct JsonFault {
+pub struct JsonError {
     /// The path of the value, as in `data.items[2].price`.
     pub path: String,
     /// The error message.
     pub what: String,
 }
 
-impl fmt::Display for JsonFault {
+impl fmt::Display for JsonError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{}: {}", self.path, self.what)
     }
 }
 
 /// The message of a JSON parser without the names of Rust types.
-pub fn json_fault(error: &serde_json::Error) -> String {
+pub fn json_error_message(error: &serde_json::Error) -> String {
     let text = error.to_string();
     let text = match text.split_once("expected struct ") {
         Some((before, after)) => {
@@ -43,7 +43,7 @@ pub fn json_fault(error: &serde_json::Error) -> String {
 ///
 /// # Errors
 /// The first duplicate key or the first such number.
-pub fn check_json(text: &str) -> Result<(), JsonFault> {
+pub fn check_json(text: &str) -> Result<(), JsonError> {
     let mut open: Vec<Level<'_>> = Vec::new();
     let mut at = 0;
     while let Some(byte) = text.as_bytes().get(at) {
@@ -70,11 +70,11 @@ pub fn check_json(text: &str) -> Result<(), JsonFault> {
                     level.key.clone_from(&key);
                     if key.starts_with(RESERVED_KEY_PREFIX) {
                         let what = "this key is reserved".to_owned();
-                        return Err(JsonFault { path: path(&open), what });
+                        return Err(JsonError { path: path(&open), what });
                     }
                     if !level.keys.insert(key) {
                         let what = "duplicate key; send each key only once".to_owned();
-                        return Err(JsonFault { path: path(&open), what });
+                        return Err(JsonError { path: path(&open), what });
                     }
                 }
                 at = end;
@@ -86,7 +86,7 @@ pub fn check_json(text: &str) -> Result<(), JsonFault> {
                 if is_whole && number.parse::<i64>().is_err() && number.parse::<u64>().is_err() {
                     let what = "the number does not fit in 64 bits and would be rounded; send it as a string"
                         .to_owned();
-                    return Err(JsonFault { path: path(&open), what });
+                    return Err(JsonError { path: path(&open), what });
                 }
                 at += len;
             }
@@ -147,15 +147,16 @@ fn path(open: &[Level<'_>]) -> String {
 
 #[cfg(test)]
 mod tests {
-    use super::{check_json, json_fault};
+    use super::{check_json, json_error_message};
 
     /// Regression test: a user saw "expected struct Propose", the name of a Rust type (Q21).
     #[test]
     fn a_parser_s_message_names_no_rust_type() {
         #[derive(Debug, serde::Deserialize)]
         struct Propose {}
-        let told =
-            |text: &str| json_fault(&serde_json::from_str::<Propose>(text).expect_err("it is no object"));
+        let told = |text: &str| {
+            json_error_message(&serde_json::from_str::<Propose>(text).expect_err("it is no object"))
+        };
         assert_eq!(told("7"), "invalid type: integer `7`, expected an object at line 1 column 1");
         assert_eq!(told("null"), "invalid type: null, expected an object at line 1 column 4");
     }

@@ -3,8 +3,8 @@
 use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value};
 
-use crate::meaning::{Exit, Meaning, of};
 use crate::outcome::{Committed, Rejection};
+use crate::status_codes::{Exit, StatusCodes, of};
 
 /// A request to propose an event to the instance that has been in a state for the longest time, like taking a job from a queue.
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
@@ -57,11 +57,11 @@ pub struct Taken {
 
 impl TakeOutcome {
     /// Returns the HTTP status and the CLI exit code for this outcome.
-    pub const fn meaning(&self) -> Meaning {
+    pub const fn status_codes(&self) -> StatusCodes {
         match self {
             TakeOutcome::Taken(_) => of(200, Exit::Ok),
             TakeOutcome::None { .. } => of(200, Exit::NotFound),
-            TakeOutcome::Rejected(rejection) => rejection.code.meaning(),
+            TakeOutcome::Rejected(rejection) => rejection.code.status_codes(),
         }
     }
 }
@@ -109,10 +109,10 @@ pub struct DeletedMachine {
 
 impl<T> Deletion<T> {
     /// Returns the HTTP status and the CLI exit code for this outcome.
-    pub const fn meaning(&self) -> Meaning {
+    pub const fn status_codes(&self) -> StatusCodes {
         match self {
             Deletion::Deleted(_) => of(200, Exit::Ok),
-            Deletion::Rejected(rejection) => rejection.code.meaning(),
+            Deletion::Rejected(rejection) => rejection.code.status_codes(),
         }
     }
 }

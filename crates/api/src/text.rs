@@ -5,34 +5,34 @@ use std::borrow::Cow;
 use std::fmt::Write as _;
 
 /// Escapes all control and invisible characters, as in `\u{1b}`. Line breaks are escaped too, so that the text stays on one line.
-pub fn plain(text: &str) -> Cow<'_, str> {
-    escaped(text, |plain, hidden| match hidden {
-        '\n' => plain.push_str("\\n"),
-        '\r' => plain.push_str("\\r"),
-        '\t' => plain.push_str("\\t"),
-        other => drop(write!(plain, "\\u{{{:x}}}", u32::from(other))),
+pub fn escape(text: &str) -> Cow<'_, str> {
+    escaped(text, |out, hidden| match hidden {
+        '\n' => out.push_str("\\n"),
+        '\r' => out.push_str("\\r"),
+        '\t' => out.push_str("\\t"),
+        other => drop(write!(out, "\\u{{{:x}}}", u32::from(other))),
     })
 }
 
-/// Escapes control and invisible characters, as [`plain`] does, but keeps line breaks.
-pub fn plain_lines(text: &str) -> Cow<'_, str> {
+/// Escapes control and invisible characters, as [`escape`] does, but keeps line breaks.
+pub fn escape_lines(text: &str) -> Cow<'_, str> {
     if !text.chars().any(|c| c != '\n' && is_hidden(c)) {
         return Cow::Borrowed(text);
     }
-    Cow::Owned(text.split('\n').map(plain).collect::<Vec<_>>().join("\n"))
+    Cow::Owned(text.split('\n').map(escape).collect::<Vec<_>>().join("\n"))
 }
 
 /// Makes a JSON document safe to print: escapes control and invisible characters as in `\u001b`, but keeps line breaks.
 /// The parsed content does not change, because the escaped characters occur only inside JSON strings.
-pub fn plain_json(json: String) -> String {
+pub fn escape_json(json: String) -> String {
     // Fast path: serialized JSON that is plain ASCII needs no further escaping.
     if json.bytes().all(|byte| byte < 0x7f) {
         return json;
     }
     let lines = json.split('\n').map(|line| {
-        escaped(line, |plain, hidden| {
+        escaped(line, |out, hidden| {
             for unit in hidden.encode_utf16(&mut [0; 2]) {
-                let _ = write!(plain, "\\u{unit:04x}");
+                let _ = write!(out, "\\u{unit:04x}");
             }
         })
     });
@@ -50,20 +50,20 @@ pub fn is_hidden(c: char) -> bool {
         )
 }
 
-fn escaped(text: &str, escape: impl Fn(&mut String, char)) -> Cow<'_, str> {
+fn escaped(text: &str, write_escape: impl Fn(&mut String, char)) -> Cow<'_, str> {
     if !text.chars().any(is_hidden) {
         return Cow::Borrowed(text);
     }
-    let mut plain = String::with_capacity(text.len() + 16);
+    let mut out = String::with_capacity(text.len() + 16);
     for c in text.chars() {
-        if is_hidden(c) { escape(&mut plain, c) } else { plain.push(c) }
+        if is_hidden(c) { write_escape(&mut out, c) } else { out.push(c) }
     }
-    Cow::Owned(plain)
+    Cow::Owned(out)
 }
 
 #[cfg(test)]
 mod tests {
-    use super::{is_hidden, plain, plain_json, plain_lines};
+    use super::{escape, escape_json, escape_lines, is_hidden};
 
     /// Regression test: escape sequences in texts from users reached the terminal of an operator (Q17).
     #[test]
@@ -77,17 +77,17 @@ mod tests {
             ("tag \u{e0041}", "tag \\u{e0041}"),
         ];
         for (text, expected) in table {
-            assert_eq!(plain(text), expected);
-            assert_eq!(plain(&plain(text)), expected, "twice is as good as once");
+            assert_eq!(escape(text), expected);
+            assert_eq!(escape(&escape(text)), expected, "twice is as good as once");
         }
-        assert_eq!(plain_lines("one\u{1b}\ntwo"), "one\\u{1b}\ntwo");
+        assert_eq!(escape_lines("one\u{1b}\ntwo"), "one\\u{1b}\ntwo");
     }
 
     #[test]
     fn json_stays_the_same_document() {
         let value = serde_json::json!({"a\u{202e}": ["\u{1b}[2J\n", "\u{9b}\u{e0041}", "日本"], "b": 1});
         for text in [value.to_string(), serde_json::to_string_pretty(&value).expect("it is JSON")] {
-            let told = plain_json(text);
+            let told = escape_json(text);
             assert!(!told.chars().any(|c| c != '\n' && is_hidden(c)), "{told}");
             assert_eq!(serde_json::from_str::<serde_json::Value>(&told).expect("it is JSON"), value);
         }

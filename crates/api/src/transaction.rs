@@ -4,8 +4,8 @@ use serde::de::Error as _;
 use serde::{Deserialize, Deserializer, Serialize};
 
 use crate::batch::Mutation;
-use crate::meaning::{Exit, Meaning, of};
 use crate::outcome::{Outcome, Rejection};
+use crate::status_codes::{Exit, StatusCodes, of};
 
 /// The body of `POST /v1/transactions`: steps that are applied atomically.
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
@@ -51,10 +51,10 @@ pub enum TransactionOutcome {
 
 impl TransactionOutcome {
     /// Returns the HTTP status and the CLI exit code for this outcome.
-    pub const fn meaning(&self) -> Meaning {
+    pub const fn status_codes(&self) -> StatusCodes {
         match self {
             TransactionOutcome::Committed { .. } => of(200, Exit::Ok),
-            TransactionOutcome::Rejected { rejection, .. } => rejection.code.meaning(),
+            TransactionOutcome::Rejected { rejection, .. } => rejection.code.status_codes(),
         }
     }
 }

@@ -3,9 +3,9 @@
 use std::fmt::Display;
 use std::path::Path;
 
-use quorate_api::meaning::Exit;
 use quorate_api::problem::{Problem, WasApplied};
-use quorate_api::text::plain;
+use quorate_api::status_codes::Exit;
+use quorate_api::text::escape;
 use quorate_client::{ClientError, ConfigError, TlsError};
 
 use crate::hints;
@@ -82,7 +82,7 @@ impl From<ClientError> for CliError {
             ClientError::InvalidArgument(_) => Exit::Usage,
             ClientError::NotAccepted { .. } => Exit::Unavailable,
             ClientError::Unknown { .. } => Exit::Unknown,
-            ClientError::Refused { problem, .. } => problem.meaning().exit,
+            ClientError::Refused { problem, .. } => problem.status_codes().exit,
             ClientError::InvalidResponse { applied, .. } => match applied {
                 WasApplied::No => Exit::Error,
                 WasApplied::Unknown => Exit::Unknown,
@@ -92,7 +92,7 @@ impl From<ClientError> for CliError {
             _ => Exit::Unknown,
         };
         // Keep the server's text on one line, so that it cannot imitate another message.
-        let mut message = plain(&error.to_string()).into_owned();
+        let mut message = escape(&error.to_string()).into_owned();
         if let ClientError::Refused { problem, .. } = &error {
             message.push_str(&errors(problem));
         }
@@ -128,8 +128,8 @@ impl From<ConfigError> for CliError {
 
 #[cfg(test)]
 mod tests {
-    use quorate_api::meaning::Exit;
     use quorate_api::problem::{Problem, ProblemCode, WasApplied};
+    use quorate_api::status_codes::Exit;
     use quorate_client::{AttemptErrorKind, ClientError};
 
     use super::CliError;

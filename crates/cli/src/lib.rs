@@ -18,7 +18,7 @@ use std::pin::Pin;
 use std::process::ExitCode;
 
 use clap::FromArgMatches;
-use quorate_api::meaning::Exit;
+use quorate_api::status_codes::Exit;
 
 use crate::commands::{Cli, command_line};
 use crate::error::CliError;

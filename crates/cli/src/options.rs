@@ -4,7 +4,7 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use clap::Args;
-use quorate_api::strict::{check_json, json_fault};
+use quorate_api::strict::{check_json, json_error_message};
 use quorate_client::{ClientConfig, ClientTls, Endpoint, Token};
 use serde_json::{Map, Value};
 
@@ -73,7 +73,7 @@ pub(crate) fn duration(text: &str) -> Result<Duration, String> {
 /// Parses the value of a command-line flag as a JSON object.
 pub(crate) fn json_object(flag: &str, text: &str) -> Result<Map<String, Value>, CliError> {
     let object = serde_json::from_str(text).map_err(|error| {
-        CliError::usage(format!("{flag} is not a JSON object: {}", json_fault(&error)))
+        CliError::usage(format!("{flag} is not a JSON object: {}", json_error_message(&error)))
             .hint(format!(r#"for example: {flag} '{{"owner":"ann"}}'"#))
     })?;
     check_json(text).map_err(|error| CliError::usage(format!("{flag}: {error}")))?;

@@ -1,6 +1,6 @@
 //! Unix signal handling for long-running commands.
 
-use quorate_api::meaning::Exit;
+use quorate_api::status_codes::Exit;
 use tokio::signal::unix::{SignalKind, signal};
 
 use crate::error::CliError;

@@ -230,7 +230,7 @@ fn join_errors(failures: &[AttemptError]) -> String {
 /// Converts the error of one batch line.
 impl From<Problem> for ClientError {
     fn from(problem: Problem) -> ClientError {
-        let (status, problem) = (problem.meaning().status, Box::new(problem));
+        let (status, problem) = (problem.status_codes().status, Box::new(problem));
         let endpoint = "the cluster".to_owned();
         if !is_transient(&problem) {
             return ClientError::Refused { endpoint, status, problem };

@@ -35,7 +35,7 @@ pub use command::{
     Trigger,
 };
 pub use limits::Limits;
-pub use quorate_api::feed::{EventFilter, Place};
+pub use quorate_api::feed::{EventFilter, LogPosition};
 pub use quorate_api::history::HistoryKind;
 pub use quorate_api::outcome::{Committed, Created, Ignored, RejectionCode};
 pub use quorate_api::proposal::Expect;

@@ -67,7 +67,7 @@ impl ApiError {
 
     pub(crate) fn invalid_json(subject: &str, error: &serde_json::Error) -> Self {
         let mut invalid = ApiError::invalid_argument(
-            format!("invalid {subject}: {}", quorate_api::strict::json_fault(error)),
+            format!("invalid {subject}: {}", quorate_api::strict::json_error_message(error)),
             "/openapi.json describes the fields of each request",
         );
         invalid.0.place = Some(Place { line: error.line() as u64, column: error.column().max(1) as u64 });
@@ -102,7 +102,7 @@ impl ApiError {
 
 impl From<ProposeError> for ApiError {
     fn from(error: ProposeError) -> Self {
-        let meaning = match &error {
+        let mapping = match &error {
             ProposeError::NoLeader { .. } => NO_LEADER,
             ProposeError::Overloaded => OVERLOADED,
             ProposeError::DiskFull => DISK_FULL,
@@ -128,13 +128,13 @@ impl From<ProposeError> for ApiError {
             }
             _ => (ProblemCode::Internal, "the nodes may run different versions, or the reply is too large"),
         };
-        ApiError::from_node(&error, meaning).with_applied(was_applied(error.applied()))
+        ApiError::from_node(&error, mapping).with_applied(was_applied(error.applied()))
     }
 }
 
 impl From<ReadError> for ApiError {
     fn from(error: ReadError) -> Self {
-        let meaning = match &error {
+        let mapping = match &error {
             ReadError::NoLeader { .. } | ReadError::TimedOut => NO_LEADER,
             ReadError::Overloaded => OVERLOADED,
             ReadError::DiskFull => DISK_FULL,
@@ -142,13 +142,13 @@ impl From<ReadError> for ApiError {
             ReadError::Stopped => STOPPING,
             _ => UNEXPECTED,
         };
-        ApiError::from_node(&error, meaning)
+        ApiError::from_node(&error, mapping)
     }
 }
 
 impl From<ClusterError> for ApiError {
     fn from(error: ClusterError) -> Self {
-        let meaning = match &error {
+        let mapping = match &error {
             ClusterError::NoLeader { .. } => NO_LEADER,
             ClusterError::Overloaded => {
                 (ProblemCode::Overloaded, "wait for the pending changes to finish; see `GET /v1/cluster`")
@@ -161,13 +161,13 @@ impl From<ClusterError> for ApiError {
             ClusterError::Stopped { sent: false } => STOPPING,
             _ => UNEXPECTED,
         };
-        ApiError::from_node(&error, meaning).with_applied(was_applied(error.applied()))
+        ApiError::from_node(&error, mapping).with_applied(was_applied(error.applied()))
     }
 }
 
 impl From<BackupError> for ApiError {
     fn from(error: BackupError) -> Self {
-        let meaning = match &error {
+        let mapping = match &error {
             BackupError::Read(error) => return error.clone().into(),
             BackupError::InProgress => (ProblemCode::Overloaded, "a node serves one backup at a time"),
             BackupError::SnapshotFailed => {
@@ -176,7 +176,7 @@ impl From<BackupError> for ApiError {
             BackupError::Unreadable(_) => (ProblemCode::NotReady, "check the disk for further corruption"),
             _ => UNEXPECTED,
         };
-        ApiError::from_node(&error, meaning)
+        ApiError::from_node(&error, mapping)
     }
 }
 
@@ -274,15 +274,15 @@ mod tests {
             let name = debug.split([' ', '(']).next().unwrap();
             let sent = if debug.contains("sent: true") { ", sent" } else { "" };
             let error: ApiError = error.into();
-            let (json, meaning) = (serde_json::json!(error.0), error.0.meaning());
+            let (json, status_codes) = (serde_json::json!(error.0), error.0.status_codes());
             assert!(!error.0.detail.is_empty() && !error.0.hint.is_empty(), "{debug}");
             let has_retry_after = error.into_response().headers().contains_key("retry-after");
-            assert_eq!(has_retry_after, matches!(meaning.status, 429 | 503), "{debug}");
+            assert_eq!(has_retry_after, matches!(status_codes.status, 429 | 503), "{debug}");
             let [applied, code] = ["applied", "code"].map(|field| json[field].as_str().unwrap());
             format!(
                 "| `{name}`{sent} | `{applied}` | {} `{code}` | {} |\n",
-                meaning.status,
-                meaning.exit.code()
+                status_codes.status,
+                status_codes.exit.code()
             )
         };
         let rows: String = errors.into_iter().map(row).collect();

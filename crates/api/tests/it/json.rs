@@ -4,7 +4,7 @@ use quorate_api::cluster::{ClusterStatus, Health, SessionOpened};
 use quorate_api::definition::{DefinitionApplied, MachineDefinition, MachineList};
 use quorate_api::history::HistoryPage;
 use quorate_api::instance::{Count, Instance, ListPage};
-use quorate_api::outcome::{Answer, Outcome};
+use quorate_api::outcome::{ProposalResponse, Outcome};
 use quorate_api::problem::{Problem, ProblemCode};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
@@ -21,23 +21,23 @@ fn check<T: Serialize + DeserializeOwned>(text: &str) -> T {
 
 #[test]
 fn outcomes_of_a_proposal() {
-    check::<Answer>(
+    check::<ProposalResponse>(
         r#"{"outcome":"committed","event":"stop","from":"Running","to":"Init","revision":8,"version":1,
             "index":10452,"term":4}"#,
     );
-    check::<Answer>(
+    check::<ProposalResponse>(
         r#"{"outcome":"rejected","code":"guard_failed","detail":"on.stop: guard[0] false","state":"Init",
             "allowed":["start"],"revision":8,"version":1,"index":10453,"term":4}"#,
     );
-    check::<Answer>(
+    check::<ProposalResponse>(
         r#"{"outcome":"ignored","event":"stop","state":"Init","revision":8,"version":1,"index":10454,"term":4}"#,
     );
-    check::<Answer>(r#"{"outcome":"rejected","code":"idempotency_conflict","detail":"other body"}"#);
+    check::<ProposalResponse>(r#"{"outcome":"rejected","code":"idempotency_conflict","detail":"other body"}"#);
 }
 
 #[test]
 fn explained_steps() {
-    check::<Answer>(
+    check::<ProposalResponse>(
         r#"{"outcome":"committed","event":"start","from":"Init","to":"Running","revision":2,"version":1,"index":9,"term":3,"explain":[
             {"node":2,"at_us":0,"step":"accepted"},
             {"node":2,"at_us":11,"step":"forwarded","leader":1},

@@ -1,15 +1,15 @@
 //! Tests the HTTP status and the exit code of each answer, and compares them with the tables in the documentation.
 
-use quorate_api::meaning::{Exit, Meaning};
 use quorate_api::outcome::RejectionCode;
 use quorate_api::problem::{Problem, ProblemCode, WasApplied};
+use quorate_api::status_codes::{Exit, StatusCodes};
 
 /// `docs/http.md` must list every rejection code with its HTTP status and exit code. The test also checks that `RejectionCode::TABLE` is in the order
 /// of the enum's variants.
 #[test]
 fn every_rejection_has_its_documented_status_and_exit_code() {
     let page = include_str!("../../../../docs/http.md");
-    for (number, (code, name, Meaning { status, exit })) in (0..).zip(RejectionCode::TABLE) {
+    for (number, (code, name, StatusCodes { status, exit })) in (0..).zip(RejectionCode::TABLE) {
         assert_eq!((code.number(), RejectionCode::from_number(number)), (number, Some(code)), "{name}");
         assert_eq!(serde_json::to_value(code).unwrap(), name);
         let row = format!("\n| `{name}` | {status} | {} | ", exit.code());
@@ -49,7 +49,7 @@ fn problems_have_their_documented_status_and_exit_code() {
         (ProblemCode::Stopping, 503, Exit::Unavailable),
         (ProblemCode::TimedOut, 504, Exit::Unknown),
     ] {
-        assert_eq!((code.meaning().status, code.meaning().exit), (status, exit), "{code:?}");
+        assert_eq!((code.status_codes().status, code.status_codes().exit), (status, exit), "{code:?}");
     }
 }
 
@@ -58,12 +58,15 @@ fn problems_have_their_documented_status_and_exit_code() {
 fn the_exit_code_tells_the_commit_status_before_the_kind_of_the_problem() {
     for code in [ProblemCode::Internal, ProblemCode::NoLeader, ProblemCode::TimedOut, ProblemCode::Other] {
         for (applied, exit) in [
-            (WasApplied::No, code.meaning().exit),
+            (WasApplied::No, code.status_codes().exit),
             (WasApplied::Unknown, Exit::Unknown),
             (WasApplied::Yes, Exit::Applied),
         ] {
             let problem = Problem { applied, ..Problem::new(code, "d", "h") };
-            assert_eq!((problem.meaning().status, problem.meaning().exit), (code.meaning().status, exit));
+            assert_eq!(
+                (problem.status_codes().status, problem.status_codes().exit),
+                (code.status_codes().status, exit)
+            );
         }
     }
     assert_eq!((Exit::Unknown.code(), Exit::Applied.code()), (7, 8));

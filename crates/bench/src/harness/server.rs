@@ -6,7 +6,7 @@ use std::process::{Child, Command, Stdio};
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, ensure};
-use quorate_api::batch::{BatchAnswer, Mutation};
+use quorate_api::batch::{LineResult, Mutation};
 use quorate_api::instance::CreateInstance;
 use quorate_api::outcome::Outcome;
 use quorate_api::proposal::Propose;
@@ -367,7 +367,7 @@ async fn batch_loop(client: &Client, ids: &[String], load: &Load, batch: usize) 
                 };
                 let responses = client.propose_all(&ids.iter().map(line).collect::<Vec<_>>()).await?;
                 for response in &responses {
-                    ensure!(matches!(response, BatchAnswer::Outcome(Outcome::Committed(_))), "{response:?}");
+                    ensure!(matches!(response, LineResult::Outcome(Outcome::Committed(_))), "{response:?}");
                 }
                 let now = Instant::now();
                 let latency = micros(now - since);

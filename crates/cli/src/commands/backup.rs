@@ -10,7 +10,7 @@ use std::time::{Duration, Instant, SystemTime};
 use indicatif::{ProgressBar, ProgressStyle};
 use quorate::Level;
 use quorate::recovery::RecoveryError;
-use quorate_api::meaning::Exit;
+use quorate_api::status_codes::Exit;
 use quorate_machine::{MAX_FEATURE_LEVEL, snapshot_totals};
 use quorate_wal::{LogError, RealDisk, SnapshotFile};
 use serde::Serialize;

@@ -2,7 +2,7 @@
 
 use quorate_api::cluster::{AddMember, ClusterStatus, Member, MemberChanged};
 use quorate_api::diagnosis::findings;
-use quorate_api::meaning::Exit;
+use quorate_api::status_codes::Exit;
 use quorate_client::Endpoint;
 
 use crate::context::Context;

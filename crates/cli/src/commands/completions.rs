@@ -3,7 +3,7 @@
 use std::io::Write;
 
 use clap_complete::Shell;
-use quorate_api::meaning::Exit;
+use quorate_api::status_codes::Exit;
 
 use crate::commands::command_line;
 use crate::error::CliError;

@@ -8,7 +8,7 @@ use std::path::{Path, PathBuf};
 use std::time::SystemTime;
 
 use quorate_api::cluster::MemberFailed;
-use quorate_api::meaning::Exit;
+use quorate_api::status_codes::Exit;
 use quorate_client::{Client, ClientError, Endpoint};
 use serde::Serialize;
 use tokio::task::JoinSet;

@@ -6,8 +6,8 @@ use std::time::Duration;
 use quorate_api::cluster::ClusterStatus;
 use quorate_api::diagnosis;
 use quorate_api::diagnosis::{Finding, FindingCode};
-use quorate_api::meaning::Exit;
-use quorate_api::text::plain;
+use quorate_api::status_codes::Exit;
+use quorate_api::text::escape;
 use quorate_client::{ClientConfig, Endpoint};
 use serde::Serialize;
 use tokio::task::JoinSet;
@@ -107,7 +107,7 @@ pub(crate) async fn run(output: &mut Output, global: &GlobalArgs) -> Result<Exit
         OutputFormat::Table => {
             for (number, finding) in (1..).zip(findings) {
                 // Escape control characters, so that text from a server cannot imitate another output line.
-                output.line(&format!("{number}. {}\n   {}", plain(&finding.what), finding.action))?;
+                output.line(&format!("{number}. {}\n   {}", escape(&finding.what), finding.action))?;
             }
             if let Some(status) = status.as_ref().filter(|_| *healthy) {
                 output.line(&healthy_summary(status))?;

@@ -14,7 +14,7 @@ mod watch;
 mod webhook;
 
 use clap::{CommandFactory, Parser};
-use quorate_api::meaning::Exit;
+use quorate_api::status_codes::Exit;
 
 use crate::context::Context;
 use crate::error::CliError;

@@ -4,8 +4,8 @@ use std::time::{Duration, Instant};
 
 use quorate_api::cluster::{ClusterStatus, Member};
 use quorate_api::diagnosis::{best, findings};
-use quorate_api::meaning::Exit;
-use quorate_api::text::plain;
+use quorate_api::status_codes::Exit;
+use quorate_api::text::escape;
 use quorate_client::{Client, PageQuery};
 
 use crate::commands::cluster::role;
@@ -65,7 +65,7 @@ pub(crate) async fn run(output: &mut Output, global: &GlobalArgs, args: &TopArgs
                 }
                 let problems = findings(&statuses)
                     .into_iter()
-                    .map(|finding| plain(&finding.what).into_owned())
+                    .map(|finding| escape(&finding.what).into_owned())
                     .collect::<Vec<_>>();
                 if !problems.is_empty() {
                     lines.push(String::new());

@@ -1,7 +1,7 @@
 //! `quorate watch`: follows the change feed.
 
 use quorate_api::feed::{Event, EventFilter, Position};
-use quorate_api::meaning::Exit;
+use quorate_api::status_codes::Exit;
 use quorate_client::ClientError;
 
 use crate::commands::instance::history::change;

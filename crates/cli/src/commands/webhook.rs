@@ -1,7 +1,7 @@
 //! `quorate webhook`: manages webhooks.
 
 use quorate_api::feed::Position;
-use quorate_api::meaning::Exit;
+use quorate_api::status_codes::Exit;
 use quorate_api::webhooks::{SetWebhook, WebhookState, WebhookStatus};
 
 use crate::commands::watch::{filter, warn_unknown_names};

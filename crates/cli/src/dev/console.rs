@@ -151,6 +151,7 @@ async fn proxy(State(nodes): State<Nodes>, mut request: Request) -> Response {
 }
 
 fn error(problem: Problem) -> Response {
-    let status = StatusCode::from_u16(problem.meaning().status).unwrap_or(StatusCode::INTERNAL_SERVER_ERROR);
+    let status =
+        StatusCode::from_u16(problem.status_codes().status).unwrap_or(StatusCode::INTERNAL_SERVER_ERROR);
     (status, [(header::CONTENT_TYPE, MEDIA_TYPE)], Json(problem)).into_response()
 }

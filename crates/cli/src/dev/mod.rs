@@ -10,7 +10,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use quorate_api::meaning::Exit;
+use quorate_api::status_codes::Exit;
 use quorate_client::{ClientConfig, ClientTls, Endpoint};
 use quorate_server::ServerConfig;
 use quorate_tls::Holder;

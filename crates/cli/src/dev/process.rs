@@ -3,7 +3,7 @@
 use std::path::PathBuf;
 use std::process::{ExitStatus, Stdio};
 
-use quorate_api::meaning::Exit;
+use quorate_api::status_codes::Exit;
 use rustix::process::{Pid, Signal, WaitId, WaitIdOptions, kill_process, waitid};
 use serde::Serialize;
 use tokio::io::AsyncWriteExt;

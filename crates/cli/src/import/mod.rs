@@ -19,7 +19,7 @@ use std::time::Duration;
 
 use quorate_api::definition::MachineDefinition;
 use quorate_api::header::format_session;
-use quorate_api::meaning::Exit;
+use quorate_api::status_codes::Exit;
 use quorate_client::RetryPolicy;
 
 use crate::context::{Context, Vocabulary, monitored_client};

@@ -8,7 +8,7 @@ use std::io;
 use std::path::{Path, PathBuf};
 
 use csv::StringRecord;
-use quorate_api::meaning::Exit;
+use quorate_api::status_codes::Exit;
 
 use crate::error::CliError;
 use crate::import::row::Row;

@@ -11,8 +11,8 @@ use std::collections::{HashMap, VecDeque};
 use std::sync::Arc;
 use std::time::Duration;
 
-use quorate_api::meaning::Exit;
 use quorate_api::outcome::{Outcome, RejectionCode};
+use quorate_api::status_codes::Exit;
 use quorate_client::MAX_BATCH_LEN;
 use tokio::task::JoinSet;
 

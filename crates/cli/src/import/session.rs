@@ -4,13 +4,13 @@
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
-use quorate_api::batch::{BatchAnswer, Mutation};
+use quorate_api::batch::{LineResult, Mutation};
 use quorate_api::definition::MachineDefinition;
 use quorate_api::header::SessionRequest;
-use quorate_api::meaning::Exit;
 use quorate_api::outcome::Outcome;
 use quorate_api::problem::{ProblemCode, WasApplied};
 use quorate_api::proposal::Propose;
+use quorate_api::status_codes::Exit;
 use quorate_client::{Client, ClientError};
 
 use crate::error::CliError;
@@ -65,7 +65,7 @@ impl Session {
             let sent = &lines;
             let propose = |client: Client| async move {
                 let result = client.propose_all(sent).await;
-                let is_refused = |response: &BatchAnswer| matches!(response, BatchAnswer::Problem(problem) if problem.applied == WasApplied::No);
+                let is_refused = |response: &LineResult| matches!(response, LineResult::Problem(problem) if problem.applied == WasApplied::No);
                 let refused = result.as_ref().map_or_else(
                     |error| error.applied() == WasApplied::No,
                     |responses| responses.iter().all(is_refused),
@@ -77,14 +77,14 @@ impl Session {
             let responses = responses.ok_or_else(|| {
                 CliError::new(Exit::Error, "unexpected response to a batch: the session has expired")
             })?;
-            if responses.iter().any(|response| matches!(response, BatchAnswer::Outcome(_))) {
+            if responses.iter().any(|response| matches!(response, LineResult::Outcome(_))) {
                 self.watchdog.reset();
             }
             let mut again = Vec::new();
             for ((response, line), place) in responses.into_iter().zip(lines).zip(places) {
                 match response {
-                    BatchAnswer::Outcome(outcome) => outcomes[place] = Some(outcome),
-                    BatchAnswer::Problem(problem) => {
+                    LineResult::Outcome(outcome) => outcomes[place] = Some(outcome),
+                    LineResult::Problem(problem) => {
                         if self.should_retry(problem.into(), Some(rows[place].line))? {
                             again.push((line, place));
                         }

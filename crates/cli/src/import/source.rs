@@ -7,7 +7,7 @@ use std::io::{BufRead, BufReader, Read};
 use std::path::{Path, PathBuf};
 use std::time::SystemTime;
 
-use quorate_api::meaning::Exit;
+use quorate_api::status_codes::Exit;
 use quorate_api::strict::check_json;
 use ring::digest::{Context, SHA256};
 use serde::Deserialize;

@@ -8,8 +8,8 @@ use std::io;
 use std::io::Write;
 use std::time::{Duration, UNIX_EPOCH};
 
-use quorate_api::meaning::Exit;
-use quorate_api::text::{plain_json, plain_lines};
+use quorate_api::status_codes::Exit;
+use quorate_api::text::{escape_json, escape_lines};
 use serde::Serialize;
 
 use crate::error::CliError;
@@ -56,7 +56,7 @@ impl Output {
             return Ok(());
         }
         let mut stdout = anstream::stdout().lock();
-        match writeln!(stdout, "{}", plain_lines(text)).and_then(|()| stdout.flush()) {
+        match writeln!(stdout, "{}", escape_lines(text)).and_then(|()| stdout.flush()) {
             Ok(()) => Ok(()),
             Err(error) if error.kind() == io::ErrorKind::BrokenPipe => {
                 self.closed = true;
@@ -74,7 +74,7 @@ impl Output {
         };
         let text = text
             .map_err(|error| CliError::new(Exit::Error, format!("cannot serialize the result: {error}")))?;
-        self.line(&plain_json(text))
+        self.line(&escape_json(text))
     }
 
     /// Prints a table.

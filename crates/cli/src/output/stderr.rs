@@ -4,7 +4,7 @@ use std::io::Write as _;
 use std::sync::{Mutex, PoisonError};
 
 use indicatif::ProgressBar;
-use quorate_api::text::plain_lines;
+use quorate_api::text::escape_lines;
 
 /// The progress bar on the terminal, if there is one.
 static BAR: Mutex<Option<ProgressBar>> = Mutex::new(None);
@@ -34,7 +34,7 @@ pub(crate) fn error(text: &str, hint: Option<&str>) {
 
 /// Ignores write errors: a closed stderr must not stop the command.
 fn write(label: Option<(&str, &str)>, text: &str) {
-    let text = plain_lines(text);
+    let text = escape_lines(text);
     let write = || {
         let mut stderr = anstream::stderr().lock();
         // The stream removes the colors if stderr is not a terminal or `NO_COLOR` is set.

@@ -1,7 +1,7 @@
 //! Borderless tables. On a terminal, cells wrap at spaces. If that is not enough to fit, each row is printed as a block of `HEADER  value` lines, like the expanded mode of `psql`.
 
 use comfy_table::{ColumnConstraint, ContentArrangement, Table, Width, presets};
-use quorate_api::text::plain;
+use quorate_api::text::escape;
 use unicode_width::UnicodeWidthStr;
 
 /// The number of spaces between columns.
@@ -20,7 +20,7 @@ pub(super) fn lines(
     rows: Vec<Vec<String>>,
     max_width: Option<u16>,
 ) -> Vec<String> {
-    let escape = |row: Vec<String>| row.iter().map(|cell| plain(cell).into_owned()).collect();
+    let escape = |row: Vec<String>| row.iter().map(|cell| escape(cell).into_owned()).collect();
     let header = columns.first_page.is_none().then(|| head.iter().map(|&name| name.to_owned()).collect());
     let header_len = usize::from(header.is_some());
     let rows: Vec<Vec<String>> = header.into_iter().chain(rows).map(escape).collect();

@@ -3,7 +3,7 @@
 use std::collections::HashSet;
 use std::time::Duration;
 
-use quorate_api::batch::{BatchAnswer, BatchEnd, LineResponse, Mutation};
+use quorate_api::batch::{LineResult, BatchEnd, LineResponse, Mutation};
 use quorate_api::outcome::Outcome;
 use quorate_api::problem::{Problem, ProblemCode, WasApplied};
 
@@ -33,18 +33,18 @@ impl Client {
     ///
     /// ```no_run
     /// # async fn example(client: quorate_client::Client) -> Result<(), quorate_client::ClientError> {
-    /// use quorate_client::api::batch::{BatchAnswer, Mutation};
+    /// use quorate_client::api::batch::{LineResult, Mutation};
     ///
     /// let create = |id: u32| Mutation { machine: "order".into(), id: id.to_string(), ..Mutation::default() };
     /// for result in client.propose_all(&[create(1), create(2)]).await? {
-    ///     if let BatchAnswer::Problem(problem) = result {
+    ///     if let LineResult::Problem(problem) = result {
     ///         eprintln!("{} (applied: {:?})", problem.detail, problem.applied);
     ///     }
     /// }
     /// # Ok(())
     /// # }
     /// ```
-    pub async fn propose_all(&self, lines: &[Mutation]) -> Result<Vec<BatchAnswer>, ClientError> {
+    pub async fn propose_all(&self, lines: &[Mutation]) -> Result<Vec<LineResult>, ClientError> {
         let lines = lines.iter().map(|line| Line::new(line, self.generates_keys()));
         let mut lines = lines.collect::<Result<Vec<_>, _>>()?;
         let (mut rest, mut has_response) = (&mut lines[..], false);
@@ -98,7 +98,7 @@ impl Client {
             attempts.unknown || parsed.as_ref().is_err_and(|error| error.applied() != WasApplied::No);
         batch.pending().for_each(|line| line.unknown |= unknown);
         let (endpoint, responses, end) = parsed?;
-        if responses.iter().any(|response| matches!(response, BatchAnswer::Outcome(_))) {
+        if responses.iter().any(|response| matches!(response, LineResult::Outcome(_))) {
             attempts.on_progress();
         }
         batch.has_response |= !responses.is_empty();
@@ -144,7 +144,7 @@ struct Line<'a> {
     /// Whether an attempt may have been applied without its outcome being known.
     unknown: bool,
     /// The latest outcome or error; `None` until the line has been sent.
-    response: Option<BatchAnswer>,
+    response: Option<LineResult>,
 }
 
 impl<'a> Batch<'_, 'a> {
@@ -167,10 +167,10 @@ impl<'a> Batch<'_, 'a> {
     /// Records the responses to the first pending lines; the rest failed with `end`. Returns the first transient error.
     fn record(
         &mut self,
-        responses: Vec<BatchAnswer>,
+        responses: Vec<LineResult>,
         end: Option<&AttemptError>,
     ) -> Option<AttemptErrorKind> {
-        let missing = end.map(|failure| BatchAnswer::Problem(problem_of(failure)));
+        let missing = end.map(|failure| LineResult::Problem(problem_of(failure)));
         let responses = responses.into_iter().chain(missing.into_iter().cycle());
         let mut first = None;
         for (line, response) in self.pending().zip(responses) {
@@ -178,7 +178,8 @@ impl<'a> Batch<'_, 'a> {
             if first.is_none()
                 && let Some(problem) = line.transient_error()
             {
-                first = Some(AttemptErrorKind::Problem(problem.meaning().status, Box::new(problem.clone())));
+                first =
+                    Some(AttemptErrorKind::Problem(problem.status_codes().status, Box::new(problem.clone())));
             }
         }
         if first.is_some() {
@@ -192,7 +193,7 @@ impl<'a> Batch<'_, 'a> {
         let mut decided_later = HashSet::new();
         for line in self.lines.iter_mut().rev() {
             line.pending &= !decided_later.contains(&line.instance);
-            if matches!(line.response, Some(BatchAnswer::Outcome(_))) {
+            if matches!(line.response, Some(LineResult::Outcome(_))) {
                 decided_later.insert(line.instance);
             }
         }
@@ -216,7 +217,7 @@ impl<'a> Batch<'_, 'a> {
                 vec![Problem::new(ProblemCode::Other, error.to_string(), error.hint().unwrap_or_default())]
             }
         };
-        let problem = |problem: &Problem| BatchAnswer::Problem(problem.clone());
+        let problem = |problem: &Problem| LineResult::Problem(problem.clone());
         let refusal = problems.iter().find(|problem| !is_transient(problem));
         for line in self.pending() {
             line.response = refusal.map(problem).or(line.response.take()).or(problems.first().map(problem));
@@ -237,39 +238,39 @@ impl<'a> Line<'a> {
         Ok(Line { instance, json, has_id, pending: true, unknown: false, response: None })
     }
 
-    fn record(&mut self, mut response: BatchAnswer) {
+    fn record(&mut self, mut response: LineResult) {
         if self.unknown
-            && let BatchAnswer::Outcome(Outcome::Rejected(rejection)) = &response
+            && let LineResult::Outcome(Outcome::Rejected(rejection)) = &response
             && let Some(problem) = unlogged_rejection(rejection)
         {
-            response = BatchAnswer::Problem(problem);
+            response = LineResult::Problem(problem);
         }
         self.unknown |=
-            matches!(&response, BatchAnswer::Problem(problem) if problem.applied == WasApplied::Unknown);
+            matches!(&response, LineResult::Problem(problem) if problem.applied == WasApplied::Unknown);
         self.response = Some(response);
         self.pending = self.transient_error().is_some() && (self.has_id || !self.unknown);
     }
 
     fn transient_error(&self) -> Option<&Problem> {
         match &self.response {
-            Some(BatchAnswer::Problem(problem)) if is_transient(problem) => Some(problem),
+            Some(LineResult::Problem(problem)) if is_transient(problem) => Some(problem),
             Some(_) | None => None,
         }
     }
 
-    fn into_response(self) -> BatchAnswer {
+    fn into_response(self) -> LineResult {
         let not_sent = || {
             let detail = "this line was not sent, because earlier lines have no outcome";
-            BatchAnswer::Problem(Problem::new(ProblemCode::NotReady, detail, "send it again after them"))
+            LineResult::Problem(Problem::new(ProblemCode::NotReady, detail, "send it again after them"))
         };
         match self.response.unwrap_or_else(not_sent) {
-            BatchAnswer::Problem(problem) if self.unknown && problem.applied == WasApplied::No => {
+            LineResult::Problem(problem) if self.unknown && problem.applied == WasApplied::No => {
                 let detail =
                     format!("an earlier attempt may have been applied (last error: {})", problem.detail);
                 let hint = "read the instance, or retry with the same request id".to_owned();
-                BatchAnswer::Problem(Problem { applied: WasApplied::Unknown, detail, hint, ..problem })
+                LineResult::Problem(Problem { applied: WasApplied::Unknown, detail, hint, ..problem })
             }
-            response @ (BatchAnswer::Problem(_) | BatchAnswer::Outcome(_)) => response,
+            response @ (LineResult::Problem(_) | LineResult::Outcome(_)) => response,
         }
     }
 }
@@ -278,7 +279,7 @@ impl<'a> Line<'a> {
 fn parse(
     response: &mut RawResponse,
     sent: usize,
-) -> Result<(Vec<BatchAnswer>, Option<AttemptErrorKind>), String> {
+) -> Result<(Vec<LineResult>, Option<AttemptErrorKind>), String> {
     if response.status != 200 {
         return Err(format!("status {}", response.status));
     }
@@ -287,7 +288,7 @@ fn parse(
     for text in response.body.split_inclusive(|byte| *byte == b'\n').filter(|text| text.ends_with(b"\n")) {
         let count = responses.len() as u64;
         let error = match serde_json::from_slice(text) {
-            Ok(LineResponse { line, answer: response }) if line == count + 1 && responses.len() < sent => {
+            Ok(LineResponse { line, result: response }) if line == count + 1 && responses.len() < sent => {
                 responses.push(response);
                 continue;
             }
@@ -300,9 +301,10 @@ fn parse(
         return match end.error {
             _ if end.responses != count => Err(format!("{count} of {} responses arrived", end.responses)),
             _ if responses.len() == sent => Ok((responses, None)),
-            Some(problem) => {
-                Ok((responses, Some(AttemptErrorKind::Problem(problem.meaning().status, Box::new(problem)))))
-            }
+            Some(problem) => Ok((
+                responses,
+                Some(AttemptErrorKind::Problem(problem.status_codes().status, Box::new(problem))),
+            )),
             None => Err(format!("{count} responses to {sent} lines")),
         };
     }

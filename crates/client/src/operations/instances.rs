@@ -6,7 +6,7 @@ use quorate_api::cluster::{OpenSession, SessionOpened};
 use quorate_api::header::{QUORATE_SIGNATURE, format_session};
 use quorate_api::history::HistoryPage;
 use quorate_api::instance::{Count, CreateInstance, Instance, ListPage};
-use quorate_api::outcome::{Answer, Outcome};
+use quorate_api::outcome::{ProposalResponse, Outcome};
 use quorate_api::proposal::Propose;
 use quorate_api::take::{Deletion, Take, TakeOutcome};
 use quorate_api::transaction::{Transaction, TransactionOutcome};
@@ -42,7 +42,7 @@ impl Client {
         id: &str,
         propose: &Propose,
         options: &WriteOptions,
-    ) -> Result<Answer, ClientError> {
+    ) -> Result<ProposalResponse, ClientError> {
         self.call(&proposal(machine, id, &self.with_key(options))?.json(propose)?).await
     }
 
@@ -51,7 +51,7 @@ impl Client {
         &self,
         signed: &SignedProposal,
         options: &WriteOptions,
-    ) -> Result<Answer, ClientError> {
+    ) -> Result<ProposalResponse, ClientError> {
         let options = WriteOptions { request_id: None, actor: None, ..options.clone() };
         let operation = proposal(&signed.machine, &signed.id, &options)?
             .header(QUORATE_SIGNATURE, Some(&signed.signature))?

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use quorate_api::batch::{BatchAnswer, Mutation};
+use quorate_api::batch::{LineResult, Mutation};
 use quorate_api::outcome::Outcome;
 use tokio::sync::{Semaphore, mpsc, oneshot};
 
@@ -63,8 +63,8 @@ async fn run(client: Client, mut submissions: mpsc::Receiver<Submission>) {
                 Ok(results) => {
                     for (result, sender) in results.into_iter().zip(senders) {
                         let _ = sender.send(match result {
-                            BatchAnswer::Outcome(outcome) => Ok(outcome),
-                            BatchAnswer::Problem(problem) => Err(problem.into()),
+                            LineResult::Outcome(outcome) => Ok(outcome),
+                            LineResult::Problem(problem) => Err(problem.into()),
                         });
                     }
                 }

@@ -123,7 +123,7 @@ impl Watch {
             }
             ("end", data) => match data.map(serde_json::from_str::<Problem>) {
                 Some(Ok(problem)) if problem.code == ProblemCode::Compacted => {
-                    let status = problem.meaning().status;
+                    let status = problem.status_codes().status;
                     return Err(ClientError::Refused {
                         endpoint: endpoint(),
                         status,

@@ -1,6 +1,6 @@
 //! Batches and pipelines, against a scripted server. `e2e/tests/it/clients/retries.rs` has the scenarios that all three clients share.
 
-use quorate_api::batch::{BatchAnswer, Mutation};
+use quorate_api::batch::{LineResult, Mutation};
 use quorate_api::problem::WasApplied;
 use quorate_client::ClientError;
 
@@ -28,8 +28,8 @@ async fn a_batch_is_retried_only_if_each_line_has_a_key() {
     let other = Mutation { id: "b".to_owned(), ..line(Some("k4")) };
     let actual = client(&[&fake]).propose_all(&[line(Some("k1")), line(None), line(Some("k3")), other]).await;
     let fates = actual.expect("some lines have a response").into_iter().map(|response| match response {
-        BatchAnswer::Outcome(_) => WasApplied::Yes,
-        BatchAnswer::Problem(problem) => problem.applied,
+        LineResult::Outcome(_) => WasApplied::Yes,
+        LineResult::Problem(problem) => problem.applied,
     });
     assert_eq!(
         fates.collect::<Vec<_>>(),

@@ -4,7 +4,7 @@
 use std::collections::VecDeque;
 use std::sync::Arc;
 
-use quorate_api::feed::{EventFilter, Place};
+use quorate_api::feed::{EventFilter, LogPosition};
 use quorate_api::history::{HistoryKind, HistoryRecord};
 use quorate_definition::Definition;
 use quorate_replica::state_machine::Context;
@@ -46,7 +46,7 @@ pub struct FeedPage {
     /// The events that match the reader's filter, oldest first.
     pub events: Vec<FeedEvent>,
     /// The position up to which the feed was scanned. Pass it to read the next page.
-    pub through: Place,
+    pub through: LogPosition,
 }
 
 /// A bounded queue of the newest changes of all machines, in log order. It is part of the replicated state.
@@ -59,7 +59,7 @@ pub(crate) struct Feed {
     /// The estimated memory usage of the events in the feed, in bytes.
     bytes: usize,
     /// The position of the newest evicted event. If no event was evicted yet, the start of the feed. `None` until the first entry is applied.
-    pub(crate) start: Option<Place>,
+    pub(crate) start: Option<LogPosition>,
     /// The time at which the feed began. If a cluster is deleted and created again with the same name, this time tells the two feeds apart.
     pub(crate) created_ms: u64,
 }
@@ -68,13 +68,13 @@ impl Feed {
     /// Starts the feed if this is the first entry to be applied.
     pub(crate) fn begin(&mut self, context: &Context) {
         if self.start.is_none() {
-            self.start = Some(Place { index: context.entry.index.0, sub: 0 });
+            self.start = Some(LogPosition { index: context.entry.index.0, sub: 0 });
             self.created_ms = context.timestamp_ms;
         }
     }
 
     /// The position of the newest event.
-    pub(crate) fn end(&self) -> Option<Place> {
+    pub(crate) fn end(&self) -> Option<LogPosition> {
         self.chunks.back().and_then(|chunk| chunk.last()).map(FeedEvent::place).or(self.start)
     }
 
@@ -156,7 +156,7 @@ impl Feed {
     }
 
     /// Removes the events after the position `end`, to roll back a failed transaction.
-    pub(crate) fn truncate(&mut self, end: Option<Place>) {
+    pub(crate) fn truncate(&mut self, end: Option<LogPosition>) {
         while self.end() > end {
             let chunk = self.chunks.back_mut().expect("the end is that of the last event");
             let event = Arc::make_mut(chunk).pop().expect("no chunk is empty");
@@ -186,7 +186,7 @@ impl Feed {
     }
 
     /// Iterates over the events that follow the position `place` in the feed.
-    pub(crate) fn after(&self, place: Place) -> impl Iterator<Item = &FeedEvent> {
+    pub(crate) fn after(&self, place: LogPosition) -> impl Iterator<Item = &FeedEvent> {
         let first =
             self.chunks.partition_point(|chunk| chunk.last().is_some_and(|last| last.place() <= place));
         let events = self.chunks.range(first..).flat_map(|chunk| chunk.iter());
@@ -196,8 +196,8 @@ impl Feed {
 
 impl FeedEvent {
     /// The position of the event in the feed.
-    pub fn place(&self) -> Place {
-        Place { index: self.meta.index, sub: self.sub }
+    pub fn place(&self) -> LogPosition {
+        LogPosition { index: self.meta.index, sub: self.sub }
     }
 
     /// Whether the event matches the filter.

@@ -4,7 +4,7 @@ use std::ops::Bound;
 use std::sync::Arc;
 
 use quorate_api::definition::MachineSummary;
-use quorate_api::feed::{EventFilter, Place};
+use quorate_api::feed::{EventFilter, LogPosition};
 use quorate_api::history::{HistoryKind, HistoryPage, HistoryRecord};
 use quorate_api::instance::{Count, InstanceSummary};
 use quorate_definition::meter::Meter;
@@ -355,12 +355,12 @@ impl Registry {
     }
 
     /// The oldest position from which a reader can continue: the feed still keeps all events after it.
-    pub fn feed_start(&self) -> Option<Place> {
+    pub fn feed_start(&self) -> Option<LogPosition> {
         self.feed.start
     }
 
     /// Returns the number of feed events after `place`.
-    pub fn feed_len_after(&self, place: Place) -> u64 {
+    pub fn feed_len_after(&self, place: LogPosition) -> u64 {
         let chunks = &self.feed.chunks;
         let first = chunks.partition_point(|chunk| chunk.last().is_some_and(|last| last.place() <= place));
         let later = chunks.range(first..).map(|chunk| chunk.len()).sum::<usize>();
@@ -372,7 +372,7 @@ impl Registry {
     }
 
     /// The position of the newest event. `None` until the first command is applied.
-    pub fn feed_end(&self) -> Option<Place> {
+    pub fn feed_end(&self) -> Option<LogPosition> {
         self.feed.end()
     }
 
@@ -383,7 +383,7 @@ impl Registry {
     /// If the feed no longer keeps the next event.
     pub fn feed_after(
         &self,
-        place: Place,
+        place: LogPosition,
         filter: &EventFilter,
         limit: usize,
     ) -> Result<FeedPage, QueryError> {

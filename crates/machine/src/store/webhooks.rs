@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use quorate_api::feed::{EventFilter, Place};
+use quorate_api::feed::{EventFilter, LogPosition};
 use quorate_definition::{check_id, check_name};
 
 use crate::command::error::{CheckError, at_most, malformed};
@@ -17,7 +17,7 @@ pub struct Webhook {
     /// Selects the events that the webhook receives.
     pub filter: EventFilter,
     /// The events up to this position in the feed were delivered, or skipped because of the filter.
-    pub place: Place,
+    pub place: LogPosition,
     /// Whether an operator has paused the webhook.
     pub is_paused: bool,
     /// Identifies the cluster in which the webhook was last configured.
@@ -46,7 +46,7 @@ pub enum WebhookChange {
         /// Identifies the cluster in which the operator configures the webhook; see [`Webhook::cluster`].
         cluster: u32,
         /// The feed position after which delivery continues. `None`: an existing webhook keeps its position, and a new webhook gets only future events.
-        place: Option<Place>,
+        place: Option<LogPosition>,
     },
     /// An operator removes a webhook.
     Remove,
@@ -55,7 +55,7 @@ pub enum WebhookChange {
         /// The version of the webhook's settings that the leader used; see [`Webhook::generation`].
         generation: u64,
         /// The feed position up to which events were delivered; see [`Webhook::place`].
-        place: Place,
+        place: LogPosition,
         /// The reason why the last delivery failed; see [`Webhook::error`].
         error: Option<String>,
     },
@@ -87,7 +87,7 @@ impl Webhooks {
         index: u64,
         name: String,
         change: WebhookChange,
-        end: Place,
+        end: LogPosition,
     ) -> TableOutcome {
         let before = self.0.get(&name);
         match change {

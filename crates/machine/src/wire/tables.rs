@@ -1,7 +1,7 @@
 //! Messages for principals and webhooks.
 
 use prost::{Message, Oneof};
-use quorate_api::feed::{EventFilter, Place};
+use quorate_api::feed::{EventFilter, LogPosition};
 use quorate_replica::state_machine::DecodeError;
 
 use super::{array, hash, required};
@@ -282,14 +282,14 @@ impl From<FilterProto> for EventFilter {
     }
 }
 
-impl From<Place> for PlaceProto {
-    fn from(Place { index, sub }: Place) -> PlaceProto {
+impl From<LogPosition> for PlaceProto {
+    fn from(LogPosition { index, sub }: LogPosition) -> PlaceProto {
         PlaceProto { index, sub }
     }
 }
 
-impl From<PlaceProto> for Place {
-    fn from(PlaceProto { index, sub }: PlaceProto) -> Place {
-        Place { index, sub }
+impl From<PlaceProto> for LogPosition {
+    fn from(PlaceProto { index, sub }: PlaceProto) -> LogPosition {
+        LogPosition { index, sub }
     }
 }

@@ -7,10 +7,10 @@ use quorate_api::proposal::Expect;
 use quorate_api::take::Deleted;
 use quorate_machine::{
     AccessChange, CheckError, Command, DefineOutcome, Defined, Definition, EvalError, EvalErrorKind,
-    EventFilter, FieldError, FieldErrorKind, FieldSource, Hash, InstanceState, MAX_DATA_BYTES,
-    MAX_DEFINITION_BYTES, MAX_TRANSACTION_STEPS, Migrated, Place, Principal, ProposeCommand, PublicKey,
-    Reason, Rejected, Reply, Requester, SignatureError, SignedProposal, TableChanged, TableOutcome,
-    TakeCommand, TakenReply, Transacted, Trigger, Type, WebhookChange,
+    EventFilter, FieldError, FieldErrorKind, FieldSource, Hash, InstanceState, LogPosition, MAX_DATA_BYTES,
+    MAX_DEFINITION_BYTES, MAX_TRANSACTION_STEPS, Migrated, Principal, ProposeCommand, PublicKey, Reason,
+    Rejected, Reply, Requester, SignatureError, SignedProposal, TableChanged, TableOutcome, TakeCommand,
+    TakenReply, Transacted, Trigger, Type, WebhookChange,
 };
 use quorate_replica::state_machine::Codec;
 
@@ -35,7 +35,7 @@ fn commands() -> Vec<Command> {
         ..proposal(Trigger::State("Done".to_owned()))
     };
     let webhook = |change| Command::Webhook { name: "audit".into(), change };
-    let place = Place { index: 3, sub: 1 };
+    let place = LogPosition { index: 3, sub: 1 };
     let filter =
         EventFilter { machine: Some("job".into()), id: Some("1".into()), state: Some("Done".into()) };
     vec![

@@ -15,7 +15,7 @@ use hyper_util::client::legacy::Client;
 use hyper_util::client::legacy::connect::HttpConnector;
 use hyper_util::rt::TokioExecutor;
 use quorate::NodeStatus;
-use quorate_api::feed::Place;
+use quorate_api::feed::LogPosition;
 use quorate_api::problem::ProblemCode;
 use quorate_client::{Breaker, BreakerPolicy, Jitter, RetryPolicy};
 use quorate_machine::{Command, FeedEvent, MAX_WEBHOOK_ERROR_BYTES, Registry, Webhook, WebhookChange};
@@ -142,7 +142,7 @@ impl Delivery {
     }
 
     /// Sends one event until the receiver accepts it. The events up to `progress` have been delivered.
-    async fn send_with_retry(&self, event: &FeedEvent, progress: Place) {
+    async fn send_with_retry(&self, event: &FeedEvent, progress: LogPosition) {
         let Ok(Ok(body)) = self.sender.feed.decode(event).map(|event| serde_json::to_vec(&event)) else {
             return;
         };
@@ -166,7 +166,7 @@ impl Delivery {
     }
 
     /// Makes one attempt. The error is the text that operators see in the webhook's status.
-    async fn send(&self, place: Place, body: Bytes) -> Result<(), String> {
+    async fn send(&self, place: LogPosition, body: Bytes) -> Result<(), String> {
         let mut request = Request::post(&self.webhook.url)
             .header(header::CONTENT_TYPE, "application/json")
             .header("quorate-event", self.sender.feed.position(place).to_string());
@@ -192,7 +192,7 @@ impl Delivery {
     }
 
     /// Stores the progress and the last error. If this fails, the next report makes up for it.
-    async fn report(&self, place: Place, mut error: Option<String>) {
+    async fn report(&self, place: LogPosition, mut error: Option<String>) {
         if let Some(error) = &mut error {
             error.truncate(
                 (0..=MAX_WEBHOOK_ERROR_BYTES).rfind(|end| error.is_char_boundary(*end)).unwrap_or(0),

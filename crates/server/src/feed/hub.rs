@@ -5,7 +5,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use quorate::Node;
-use quorate_api::feed::{EventFilter, Place};
+use quorate_api::feed::{EventFilter, LogPosition};
 use quorate_machine::{FeedEvent, FeedPage, Registry};
 use tokio::sync::{Notify, mpsc};
 use tokio::time::Instant;
@@ -30,7 +30,7 @@ struct Subscribers {
     /// Whether the task is running. It ends when no subscriber is left.
     is_running: bool,
     /// All events up to here have been distributed.
-    through: Place,
+    through: LogPosition,
     /// Those that watch a single instance, by machine and id.
     by_instance: HashMap<(String, String), Vec<Subscriber>>,
     others: Vec<Subscriber>,
@@ -53,7 +53,7 @@ pub(super) enum Notification {
 
 impl Hub {
     /// The place up to which all events have been distributed.
-    pub(super) fn through(&self) -> Place {
+    pub(super) fn through(&self) -> LogPosition {
         self.subscribers().through
     }
 

@@ -15,7 +15,7 @@ mod reader;
 use std::sync::{Arc, OnceLock};
 
 use quorate::Node;
-use quorate_api::feed::{Event, EventFilter, Place, Position};
+use quorate_api::feed::{Event, EventFilter, LogPosition, Position};
 use quorate_api::history::HistoryRecord;
 use quorate_api::signed::SignedText;
 use quorate_machine::{Command, FeedEvent, Hash, QueryError, Registry, WebhookChange};
@@ -39,7 +39,7 @@ impl Feed {
     }
 
     /// Returns a reader of the events after `place`.
-    pub(crate) fn reader(self: &Arc<Self>, filter: EventFilter, place: Place) -> Reader {
+    pub(crate) fn reader(self: &Arc<Self>, filter: EventFilter, place: LogPosition) -> Reader {
         Reader::new(Arc::clone(self), filter, place)
     }
 
@@ -56,7 +56,7 @@ impl Feed {
     }
 
     /// Validates a position from a client. Without one, returns the current end of the feed.
-    pub(crate) async fn resolve(&self, from: Option<Position>) -> Result<Place> {
+    pub(crate) async fn resolve(&self, from: Option<Position>) -> Result<LogPosition> {
         let read_bounds = || self.node.read(|registry| registry.feed_start().zip(registry.feed_end()));
         let (start, end) = match read_bounds().await? {
             Some(bounds) => bounds,
@@ -78,7 +78,7 @@ impl Feed {
         }
     }
 
-    pub(crate) fn position(&self, place: Place) -> Position {
+    pub(crate) fn position(&self, place: LogPosition) -> Position {
         Position { cluster: self.id.get().copied().unwrap_or_default(), place }
     }
 
@@ -108,7 +108,7 @@ pub(crate) fn decode_record(record: HistoryRecord<impl AsRef<str>>) -> Result<Hi
 /// A progress report for generation 0 of a webhook. Real generations are log indices, which start at
 /// 1, so the state machine ignores it.
 fn no_op_command() -> Command {
-    let change = WebhookChange::Report { generation: 0, place: Place::default(), error: None };
+    let change = WebhookChange::Report { generation: 0, place: LogPosition::default(), error: None };
     Command::Webhook { name: "none".to_owned(), change }
 }
 

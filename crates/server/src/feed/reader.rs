@@ -8,7 +8,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use quorate::ReadError;
-use quorate_api::feed::{EventFilter, Place};
+use quorate_api::feed::{EventFilter, LogPosition};
 use quorate_machine::{FeedEvent, FeedPage};
 use tokio::sync::mpsc;
 
@@ -21,7 +21,7 @@ const OVERLOAD_BACKOFF: Duration = Duration::from_secs(1);
 pub(crate) struct Reader {
     feed: Arc<Feed>,
     filter: EventFilter,
-    place: Place,
+    place: LogPosition,
     state: State,
 }
 
@@ -30,19 +30,19 @@ enum State {
     /// Meanwhile, new events queue up in `live`.
     CatchingUp {
         events: std::vec::IntoIter<FeedEvent>,
-        through: Place,
+        through: LogPosition,
         live: mpsc::Receiver<Notification>,
     },
     Live(mpsc::Receiver<Notification>),
 }
 
 impl Reader {
-    pub(super) fn new(feed: Arc<Feed>, filter: EventFilter, place: Place) -> Reader {
+    pub(super) fn new(feed: Arc<Feed>, filter: EventFilter, place: LogPosition) -> Reader {
         Reader { feed, filter, place, state: State::Unsubscribed }
     }
 
     /// All events up to this place have been returned or filtered out.
-    pub(crate) fn place(&self) -> Place {
+    pub(crate) fn place(&self) -> LogPosition {
         self.place
     }
 
@@ -102,7 +102,7 @@ impl Reader {
     }
 }
 
-async fn read_page(feed: &Feed, after: Place, filter: &EventFilter) -> Result<FeedPage> {
+async fn read_page(feed: &Feed, after: LogPosition, filter: &EventFilter) -> Result<FeedPage> {
     loop {
         let filter = filter.clone();
         match feed.node.read_stale(move |registry| registry.feed_after(after, &filter, PAGE_LEN)).await {

@@ -5,7 +5,7 @@
 
 use bytes::Bytes;
 use quorate_api::access::{PrincipalChanged, PrincipalList, PrincipalRow};
-use quorate_api::batch::{BatchAnswer, LineResponse, Mutation};
+use quorate_api::batch::{LineResult, LineResponse, Mutation};
 use quorate_api::cluster::{
     ClusterStatus, FailingWebhook, Member, MemberChanged, MemberFailed, NodeConfig, SettingValue,
     StateChecksum,
@@ -17,7 +17,7 @@ use quorate_api::feed::{Event, EventFilter};
 use quorate_api::history::{HistoryKind, HistoryPage, HistoryRecord};
 use quorate_api::instance::{Count, Instance, InstanceSummary, ListPage};
 use quorate_api::migration::{MigrationBatch, MigrationFailure, MigrationPlan, MigrationRow};
-use quorate_api::outcome::{Answer, Committed, Created, ExplainStep, Ignored, Outcome, Rejection, StepKind};
+use quorate_api::outcome::{ProposalResponse, Committed, Created, ExplainStep, Ignored, Outcome, Rejection, StepKind};
 use quorate_api::proposal::Expect;
 use quorate_api::signed::Proof;
 use quorate_api::take::{Deleted, DeletedMachine, Deletion, TakeOutcome, Taken};
@@ -123,8 +123,8 @@ impl From<Rejection> for pb::Outcome {
     }
 }
 
-impl From<Answer> for pb::Outcome {
-    fn from(Answer { outcome, explain }: Answer) -> Self {
+impl From<ProposalResponse> for pb::Outcome {
+    fn from(ProposalResponse { outcome, explain }: ProposalResponse) -> Self {
         pb::Outcome { explain: convert_all(explain.unwrap_or_default()), ..outcome.into() }
     }
 }
@@ -146,10 +146,10 @@ impl From<ExplainStep> for pb::Step {
 }
 
 impl From<LineResponse> for pb::Outcome {
-    fn from(LineResponse { line, answer }: LineResponse) -> Self {
-        let outcome = match answer {
-            BatchAnswer::Outcome(outcome) => outcome.into(),
-            BatchAnswer::Problem(problem) => pb::Outcome {
+    fn from(LineResponse { line, result }: LineResponse) -> Self {
+        let outcome = match result {
+            LineResult::Outcome(outcome) => outcome.into(),
+            LineResult::Problem(problem) => pb::Outcome {
                 code: Some(name_of(&problem.code)),
                 applied: Some(name_of(&problem.applied)),
                 detail: Some(problem.detail),

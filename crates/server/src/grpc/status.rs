@@ -27,7 +27,7 @@ const MAX_ERRORS_IN_MESSAGE: usize = 3;
 impl From<ApiError> for Status {
     fn from(error: ApiError) -> Status {
         let problem = &error.0;
-        let code = match problem.meaning().status {
+        let code = match problem.status_codes().status {
             401 => Code::Unauthenticated,
             403 => Code::PermissionDenied,
             404 => Code::NotFound,

@@ -40,7 +40,7 @@ async fn create_instance(
     Json(request): Json<CreateInstance>,
 ) -> Result<Response> {
     let outcome = service.create_instance(&context, path.machine, request).await?;
-    Ok(response::outcome(outcome.meaning(), &outcome))
+    Ok(response::outcome(outcome.status_codes(), &outcome))
 }
 
 #[derive(Deserialize, IntoParams)]
@@ -129,7 +129,7 @@ async fn delete_instance(
 ) -> Result<Response> {
     let force_reason = query.force.then(|| query.reason.unwrap_or_default());
     let deletion = service.delete_instance(&context, path.machine, path.id, force_reason).await?;
-    Ok(response::outcome(deletion.meaning(), &deletion))
+    Ok(response::outcome(deletion.status_codes(), &deletion))
 }
 
 #[derive(Deserialize, IntoParams)]

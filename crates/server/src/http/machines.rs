@@ -101,7 +101,7 @@ async fn delete_machine(
     Path(path): Path<MachinePath>,
 ) -> Result<Response> {
     let deletion = service.delete_machine(&context, path.machine).await?;
-    Ok(response::outcome(deletion.meaning(), &deletion))
+    Ok(response::outcome(deletion.status_codes(), &deletion))
 }
 
 #[derive(Deserialize, IntoParams)]

@@ -4,7 +4,7 @@ use axum::extract::{FromRequest, Request, State};
 use axum::response::Response;
 use quorate_api::cluster::{OpenSession, SessionOpened};
 use quorate_api::header::QUORATE_SIGNATURE;
-use quorate_api::outcome::Answer;
+use quorate_api::outcome::ProposalResponse;
 use quorate_api::proposal::Propose;
 use quorate_api::take::{Take, TakeOutcome};
 use quorate_api::transaction::{Transaction, TransactionOutcome};
@@ -46,7 +46,7 @@ struct ProposeParams {
             description = "The Ed25519 signature of the body in hex. The body is then a signed text; see docs/http.md."),
     ),
     request_body = Propose,
-    responses((status = 200, description = "The outcome is `committed` or `ignored`.", body = Answer), Rejections),
+    responses((status = 200, description = "The outcome is `committed` or `ignored`.", body = ProposalResponse), Rejections),
 )]
 async fn propose(
     State(service): State<Service>,
@@ -67,7 +67,7 @@ async fn propose(
             Box::pin(service.propose_signed(&context, machine, id, &text, &signature, query.explain)).await?
         }
     };
-    Ok(response::outcome(proposed.outcome.meaning(), &proposed))
+    Ok(response::outcome(proposed.outcome.status_codes(), &proposed))
 }
 
 #[derive(Deserialize, IntoParams)]
@@ -97,7 +97,7 @@ async fn take(
 ) -> Result<Response> {
     let options = TakeOptions { wait: query.wait, after: query.after };
     let outcome = service.take(&context, path.machine, request, options).await?;
-    Ok(response::outcome(outcome.meaning(), &outcome))
+    Ok(response::outcome(outcome.status_codes(), &outcome))
 }
 
 /// Apply several creations and proposals atomically
@@ -111,7 +111,7 @@ async fn transact(
     Json(request): Json<Transaction>,
 ) -> Result<Response> {
     let outcome = service.transact(&context, request).await?;
-    Ok(response::outcome(outcome.meaning(), &outcome))
+    Ok(response::outcome(outcome.status_codes(), &outcome))
 }
 
 /// Open a session

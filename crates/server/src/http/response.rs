@@ -3,9 +3,9 @@
 use axum::body::Body;
 use axum::http::{HeaderName, HeaderValue, StatusCode, header};
 use axum::response::{IntoResponse, Response};
-use quorate_api::meaning::Meaning;
 use quorate_api::problem;
-use quorate_api::text::plain_json;
+use quorate_api::status_codes::StatusCodes;
+use quorate_api::text::escape_json;
 use serde::Serialize;
 
 use super::extract::Json;
@@ -26,7 +26,7 @@ impl<T: Serialize> IntoResponse for Read<T> {
 
 impl IntoResponse for ApiError {
     fn into_response(self) -> Response {
-        let status = self.0.meaning().status;
+        let status = self.0.status_codes().status;
         let mut response = encode(status, problem::MEDIA_TYPE, &self.0);
         let headers = response.headers_mut();
         match status {
@@ -41,8 +41,8 @@ impl IntoResponse for ApiError {
 }
 
 /// A JSON response whose status depends on the outcome that it reports.
-pub(super) fn outcome(meaning: Meaning, body: &impl Serialize) -> Response {
-    encode(meaning.status, "application/json", body)
+pub(super) fn outcome(status_codes: StatusCodes, body: &impl Serialize) -> Response {
+    encode(status_codes.status, "application/json", body)
 }
 
 /// A streamed response, with headers that tell proxies to pass it on as it comes.
@@ -62,6 +62,6 @@ fn encode(status: u16, media_type: &'static str, body: &impl Serialize) -> Respo
         return StatusCode::INTERNAL_SERVER_ERROR.into_response();
     };
     // The newline keeps the shell prompt off the output of `curl`.
-    let body = Body::from(plain_json(json) + "\n");
+    let body = Body::from(escape_json(json) + "\n");
     (status, [(header::CONTENT_TYPE, HeaderValue::from_static(media_type))], body).into_response()
 }

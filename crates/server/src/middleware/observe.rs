@@ -34,7 +34,7 @@ pub(super) async fn observe(State(service): State<Service>, mut request: Request
         }
         // gRPC always responds with 200, so record the HTTP status of the same error.
         let error = response.extensions().get::<Status>().and_then(|status| grpc::find_api_error(status));
-        status = error.map_or(status, |error| error.0.meaning().status);
+        status = error.map_or(status, |error| error.0.status_codes().status);
     }
     span.in_scope(|| service.telemetry.count_request(&method, route.path, status, start.elapsed()));
     record_status(&span, status);

@@ -16,7 +16,7 @@ use std::time::Duration;
 use futures_util::{Stream, StreamExt, stream};
 use quorate::ProposeError;
 use quorate_api::access::Role;
-use quorate_api::batch::{BatchAnswer, LineResponse, Mutation};
+use quorate_api::batch::{LineResult, LineResponse, Mutation};
 use quorate_api::outcome::{Outcome, Rejection};
 use quorate_api::problem::{ProblemCode, WasApplied};
 use quorate_machine::Command;
@@ -126,11 +126,11 @@ impl Batch {
                 let Some(slot) = slots.recv().await else {
                     return reader.await.map_err(ApiError::internal)?.map(|()| None);
                 };
-                let answer = match batch.outcome(slot.state, &mut cutoff).await {
-                    Ok(outcome) => BatchAnswer::Outcome(outcome),
-                    Err(error) => BatchAnswer::Problem(error.into_problem()),
+                let result = match batch.outcome(slot.state, &mut cutoff).await {
+                    Ok(outcome) => LineResult::Outcome(outcome),
+                    Err(error) => LineResult::Problem(error.into_problem()),
                 };
-                Ok(Some((LineResponse { line: slot.number, answer }, (batch, slots, reader, cutoff))))
+                Ok(Some((LineResponse { line: slot.number, result }, (batch, slots, reader, cutoff))))
             },
         )
     }

@@ -5,7 +5,7 @@ use quorate_api::access::Role;
 use quorate_api::batch::Mutation;
 use quorate_api::cluster::{OpenSession, SessionOpened};
 use quorate_api::header::{format_session, parse_session};
-use quorate_api::outcome::{self, Answer, ExplainStep};
+use quorate_api::outcome::{self, ProposalResponse, ExplainStep};
 use quorate_api::problem::ProblemCode;
 use quorate_api::proposal::Propose;
 use quorate_api::signed::{SignedText, from_hex};
@@ -30,7 +30,7 @@ impl Service {
         id: String,
         request: Propose,
         explain: bool,
-    ) -> Result<Answer> {
+    ) -> Result<ProposalResponse> {
         self.authorize_machine(context, Role::Proposer, &machine)?;
         if let Some(reason) = &request.force {
             self.authorize_force(context, &machine, reason)?;
@@ -49,7 +49,7 @@ impl Service {
         text: &[u8],
         signature: &str,
         explain: bool,
-    ) -> Result<Answer> {
+    ) -> Result<ProposalResponse> {
         self.authorize_machine(context, Role::Proposer, &machine)?;
         if context.write.request_id.is_some() || context.write.actor.is_some() {
             return Err(ApiError::invalid_argument(
@@ -94,12 +94,12 @@ impl Service {
         mut options: WriteOptions,
         command: Command,
         explain: bool,
-    ) -> Result<Answer> {
+    ) -> Result<ProposalResponse> {
         options.explain = explain;
         let mut result = self.execute(options, command).await?;
         let steps = result.as_mut().ok().and_then(|proposed| proposed.steps.take()).filter(|_| explain);
         let explain = steps.map(|steps| steps.iter().map(explain_step).collect());
-        Ok(Answer { outcome: self.record_outcome(result)?, explain })
+        Ok(ProposalResponse { outcome: self.record_outcome(result)?, explain })
     }
 
     /// Applies all steps of a transaction, or none.

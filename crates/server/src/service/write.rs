@@ -141,7 +141,7 @@ impl Service {
             Err(error @ ProposeError::TooLarge { .. }) => rejection(RejectionCode::TooLarge, error),
             Err(error) => {
                 let error = ApiError::from(error);
-                self.telemetry.count_outcome(match error.code().meaning().status {
+                self.telemetry.count_outcome(match error.code().status_codes().status {
                     429 => "overloaded",
                     503 => "unavailable",
                     504 => "unknown",

@@ -4,7 +4,7 @@ use std::io::{self, IsTerminal};
 use std::sync::OnceLock;
 
 use quorate_api::log::LogLevelSet;
-use quorate_api::text::{plain, plain_json};
+use quorate_api::text::{escape, escape_json};
 use tracing_subscriber::filter::Targets;
 use tracing_subscriber::{Layer, Registry, fmt, reload};
 
@@ -61,10 +61,10 @@ impl io::Write for EscapingStderr {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
         let text = String::from_utf8_lossy(bytes);
         let line = if self.format == LogFormat::Json {
-            plain_json(text.into_owned())
+            escape_json(text.into_owned())
         } else {
             let (line, end) = text.strip_suffix('\n').map_or((&*text, ""), |line| (line, "\n"));
-            (if self.color { escape_except_colors(line) } else { plain(line).into_owned() }) + end
+            (if self.color { escape_except_colors(line) } else { escape(line).into_owned() }) + end
         };
         io::stderr().lock().write_all(line.as_bytes())?;
         Ok(bytes.len())
@@ -77,13 +77,13 @@ impl io::Write for EscapingStderr {
 
 fn escape_except_colors(line: &str) -> String {
     let mut parts = line.split("\x1b[");
-    let mut escaped = plain(parts.next().unwrap_or_default()).into_owned();
+    let mut escaped = escape(parts.next().unwrap_or_default()).into_owned();
     for part in parts {
         let is_color = part
             .split_once('m')
             .is_some_and(|(code, _)| code.bytes().all(|byte| byte.is_ascii_digit() || byte == b';'));
         escaped.push_str(if is_color { "\x1b[" } else { "\\u{1b}[" });
-        escaped.push_str(&plain(part));
+        escaped.push_str(&escape(part));
     }
     escaped
 }

@@ -78,7 +78,8 @@ async fn page_is_current_and_alerts_use_only_existing_metrics() {
     let read = |name: &str| std::fs::read_to_string(root.join(name)).unwrap();
     let (metrics, alerts) = (metrics().await, alerts(&read("deploy/alerts.yml")));
 
-    let mut page = format!("{INTRO}\n## Alerts\n\n| Alert | Meaning | Cause | Action |\n|---|---|---|---|\n");
+    let mut page =
+        format!("{INTRO}\n## Alerts\n\n| Alert | StatusCodes | Cause | Action |\n|---|---|---|---|\n");
     for (name, of) in &alerts {
         writeln!(page, "| `{name}` | {} | {} | {} |", of["summary"], of["cause"], of["action"]).unwrap();
     }

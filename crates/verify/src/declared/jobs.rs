@@ -2,8 +2,8 @@
 //! delete and migrate a few jobs. The model gets the same commands in log order, and must produce the same replies and jobs.
 
 use quorate_machine::{
-    Command, EventFilter, Expect, FeedEvent, Format, HistoryKind, Place, ProposeCommand, Registry, Reply,
-    TakeCommand, Trigger, parse,
+    Command, EventFilter, Expect, FeedEvent, Format, HistoryKind, LogPosition, ProposeCommand, Registry,
+    Reply, TakeCommand, Trigger, parse,
 };
 use quorate_raft::types::Index;
 
@@ -33,11 +33,11 @@ pub(super) struct Observed {
     /// The job events that the log entry added to the node's event feed. `None` if the node has no event feed yet.
     events: Option<Vec<FeedLine>>,
     /// The start position and all job events of the node's event feed. Recorded only at every `FEED_INTERVAL`-th index.
-    feed: Option<(Place, Vec<FeedLine>)>,
+    feed: Option<(LogPosition, Vec<FeedLine>)>,
 }
 
 /// A job event as read from a node's event feed: its position in the feed, and a short description.
-type FeedLine = (Place, String);
+type FeedLine = (LogPosition, String);
 
 impl Observed {
     pub(super) fn new(
@@ -66,7 +66,7 @@ impl Observed {
             Some(entry.events.iter().map(event_text).collect::<Vec<_>>())
         };
         let start = registry.feed_start();
-        let before = start.map(|start| start.max(Place { index: index.0 - 1, sub: u32::MAX }));
+        let before = start.map(|start| start.max(LogPosition { index: index.0 - 1, sub: u32::MAX }));
         let feed = start.filter(|_| index.0.is_multiple_of(FEED_INTERVAL));
         Observed {
             index,

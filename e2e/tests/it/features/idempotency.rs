@@ -2,7 +2,7 @@
 
 use std::time::{Duration, Instant};
 
-use quorate_api::batch::{BatchAnswer, Mutation};
+use quorate_api::batch::{LineResult, Mutation};
 use quorate_api::instance::CreateInstance;
 use quorate_api::outcome::Outcome;
 use quorate_api::problem::{ProblemCode, WasApplied};
@@ -118,7 +118,7 @@ async fn a_request_whose_key_was_evicted_is_not_applied_again() {
         let lines: Vec<_> = (0..BATCH_LEN).map(line).collect();
         for response in client.propose_all(&lines).await.unwrap() {
             let applied =
-                matches!(response, BatchAnswer::Outcome(Outcome::Created(_) | Outcome::Committed(_)));
+                matches!(response, LineResult::Outcome(Outcome::Created(_) | Outcome::Committed(_)));
             assert!(applied, "{response:?}");
         }
     }

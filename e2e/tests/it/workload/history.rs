@@ -292,7 +292,7 @@ pub(crate) fn creation_output(result: &Result<Outcome, ClientError>) -> Option<O
 }
 
 /// Converts the result of a proposal for the linearizability check; `None` if its effect is unknown.
-pub(crate) fn proposal_output(result: &Result<outcome::Answer, ClientError>) -> Option<Output> {
+pub(crate) fn proposal_output(result: &Result<outcome::ProposalResponse, ClientError>) -> Option<Output> {
     match result {
         Ok(result) => match &result.outcome {
             Outcome::Committed(moved) => Some(Output::Moved(instance_state(&moved.to, moved.revision))),

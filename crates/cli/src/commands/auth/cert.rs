@@ -3,7 +3,7 @@
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use quorate_api::meaning::Exit;
+use quorate_api::status_codes::Exit;
 use quorate_tls::Holder;
 use quorate_tls::issue::{CertificateAuthority, valid_for};
 

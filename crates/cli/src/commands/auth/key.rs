@@ -9,8 +9,8 @@ use std::time::{Duration, SystemTime};
 
 use hex::FromHex;
 use quorate_api::history::{HistoryKind, HistoryPage, HistoryRecord};
-use quorate_api::meaning::Exit;
 use quorate_api::signed::{PURPOSE, SignedText};
+use quorate_api::status_codes::Exit;
 use quorate_client::SigningKey;
 use quorate_machine::verify_signature;
 

@@ -1,7 +1,7 @@
 //! `quorate token`: manages principals. Tokens are generated locally and the cluster only gets their hash, so no node, log or backup ever contains one.
 
 use quorate_api::access::{AddPrincipal, Grant, Role};
-use quorate_api::meaning::Exit;
+use quorate_api::status_codes::Exit;
 use quorate_client::ClientError;
 use quorate_machine::Hash;
 use serde::Serialize;

@@ -1,6 +1,6 @@
 //! `quorate count`: counts the instances of a machine by state.
 
-use quorate_api::meaning::Exit;
+use quorate_api::status_codes::Exit;
 
 use crate::context::Context;
 use crate::error::CliError;

@@ -1,8 +1,8 @@
 //! `quorate create`: creates an instance.
 
 use quorate_api::instance::CreateInstance;
-use quorate_api::meaning::Exit;
 use quorate_api::outcome::{Outcome, RejectionCode};
+use quorate_api::status_codes::Exit;
 
 use crate::commands::instance::write::{NEW_KEY_HINT, WriteArgs, print_rejection, report_rejection};
 use crate::context::Context;
@@ -60,7 +60,7 @@ pub(crate) async fn run(context: &mut Context, args: CreateArgs) -> Result<Exit,
             if context.output.is_table() {
                 print_rejection(context, rejection)?;
             }
-            let hint = match creation.meaning().exit {
+            let hint = match creation.status_codes().exit {
                 Exit::NotFound => Some(LIST_MACHINES.to_owned()),
                 Exit::Conflict if rejection.code == RejectionCode::IdempotencyConflict => {
                     Some(NEW_KEY_HINT.to_owned())
@@ -77,5 +77,5 @@ pub(crate) async fn run(context: &mut Context, args: CreateArgs) -> Result<Exit,
             report_rejection(rejection, hint);
         }
     }
-    Ok(creation.meaning().exit)
+    Ok(creation.status_codes().exit)
 }

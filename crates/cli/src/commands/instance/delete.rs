@@ -1,6 +1,6 @@
 //! `quorate delete`: deletes an instance or a machine.
 
-use quorate_api::meaning::Exit;
+use quorate_api::status_codes::Exit;
 use quorate_api::take::Deletion;
 use quorate_client::WriteOptions;
 
@@ -63,7 +63,7 @@ pub(crate) async fn run(context: &mut Context, args: DeleteArgs) -> Result<Exit,
             report_rejection(rejection, hint);
         }
     }
-    Ok(deletion.meaning().exit)
+    Ok(deletion.status_codes().exit)
 }
 
 async fn delete_machine(
@@ -83,5 +83,5 @@ async fn delete_machine(
         Deletion::Deleted(_) => {}
         Deletion::Rejected(rejection) => report_rejection(rejection, None),
     }
-    Ok(deletion.meaning().exit)
+    Ok(deletion.status_codes().exit)
 }

@@ -1,6 +1,6 @@
 //! `quorate get`: shows an instance.
 
-use quorate_api::meaning::Exit;
+use quorate_api::status_codes::Exit;
 
 use crate::context::Context;
 use crate::error::CliError;

@@ -3,7 +3,7 @@
 use std::cell::Cell;
 
 use quorate_api::history::{HistoryKind, HistoryRecord};
-use quorate_api::meaning::Exit;
+use quorate_api::status_codes::Exit;
 use quorate_client::HistoryQuery;
 
 use crate::commands::auth::key;

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use quorate_api::instance::InstanceSummary;
-use quorate_api::meaning::Exit;
+use quorate_api::status_codes::Exit;
 use quorate_client::ListQuery;
 
 use crate::context::Context;

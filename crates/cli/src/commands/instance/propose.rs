@@ -3,9 +3,9 @@
 use std::path::PathBuf;
 use std::time::Duration;
 
-use quorate_api::meaning::Exit;
-use quorate_api::outcome::{Answer, ExplainStep, Outcome, Rejection, RejectionCode, StepKind};
+use quorate_api::outcome::{ProposalResponse, ExplainStep, Outcome, Rejection, RejectionCode, StepKind};
 use quorate_api::proposal::{Expect, Propose};
+use quorate_api::status_codes::Exit;
 use quorate_client::random_id;
 
 use crate::commands::auth::key;
@@ -109,7 +109,7 @@ pub(crate) async fn run(context: &mut Context, args: ProposeArgs) -> Result<Exit
         };
         report_rejection(rejection, hint);
     }
-    Ok(response.outcome.meaning().exit)
+    Ok(response.outcome.status_codes().exit)
 }
 
 /// The trace context of a new trace. Its id is printed, so that the user can search for it.
@@ -136,7 +136,7 @@ fn body(args: &ProposeArgs) -> Result<Propose, CliError> {
     })
 }
 
-fn print_outcome(context: &mut Context, response: &Answer) -> Result<(), CliError> {
+fn print_outcome(context: &mut Context, response: &ProposalResponse) -> Result<(), CliError> {
     if let Some(steps) = &response.explain {
         let rows = steps.iter().map(step_row).collect();
         context.output.table(&["NODE", "AFTER", "STEP"], rows)?;

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use quorate_api::meaning::Exit;
+use quorate_api::status_codes::Exit;
 use quorate_api::take::{Take, TakeOutcome};
 
 use crate::commands::instance::write::{WriteArgs, report_rejection, with_key};
@@ -62,5 +62,5 @@ pub(crate) async fn run(context: &mut Context, args: TakeArgs) -> Result<Exit, C
         TakeOutcome::None { .. } => note(&format!("no instance in state {} accepts this event", take.state)),
         TakeOutcome::Rejected(rejection) => report_rejection(rejection, None),
     }
-    Ok(outcome.meaning().exit)
+    Ok(outcome.status_codes().exit)
 }

@@ -3,8 +3,8 @@
 use std::path::PathBuf;
 
 use quorate_api::batch::Mutation;
-use quorate_api::meaning::Exit;
 use quorate_api::outcome::Outcome;
+use quorate_api::status_codes::Exit;
 use quorate_api::transaction::{Transaction, TransactionOutcome};
 
 use crate::commands::instance::write::{WriteArgs, report_rejection, with_key};
@@ -55,7 +55,7 @@ pub(crate) async fn run(context: &mut Context, args: TransactArgs) -> Result<Exi
             report_rejection(rejection, hint);
         }
     }
-    Ok(outcome.meaning().exit)
+    Ok(outcome.status_codes().exit)
 }
 
 fn step_row((step, outcome): (&Mutation, &Outcome)) -> Vec<String> {

@@ -3,8 +3,8 @@
 use std::time::Duration;
 
 use quorate_api::header::check_key;
-use quorate_api::meaning::Exit;
 use quorate_api::outcome::Rejection;
+use quorate_api::status_codes::Exit;
 use quorate_client::{RequestId, WriteOptions, random_id};
 
 use crate::context::Context;

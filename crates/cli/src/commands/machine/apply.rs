@@ -3,7 +3,7 @@
 use std::path::PathBuf;
 use std::sync::Arc;
 
-use quorate_api::meaning::Exit;
+use quorate_api::status_codes::Exit;
 use quorate_client::DefinitionFormat;
 use quorate_machine::{Definition, Format};
 

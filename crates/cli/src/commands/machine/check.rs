@@ -2,7 +2,7 @@
 
 use std::path::{Path, PathBuf};
 
-use quorate_api::meaning::Exit;
+use quorate_api::status_codes::Exit;
 use quorate_machine::{Definition, Diagnostic};
 use serde::Serialize;
 

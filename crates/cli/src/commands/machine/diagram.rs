@@ -2,7 +2,7 @@
 
 use std::path::Path;
 
-use quorate_api::meaning::Exit;
+use quorate_api::status_codes::Exit;
 use quorate_machine::diagram::Counts;
 use quorate_machine::{Definition, Format, diagram};
 

@@ -1,8 +1,8 @@
 //! `quorate migrate`: moves instances to the latest version of their machine, in batches.
 
-use quorate_api::meaning::Exit;
 use quorate_api::migration::{MigrationPlan, MigrationRow};
 use quorate_api::problem::WasApplied;
+use quorate_api::status_codes::Exit;
 
 use crate::context::Context;
 use crate::error::CliError;

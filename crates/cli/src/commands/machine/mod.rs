@@ -8,7 +8,7 @@ pub(crate) mod migrate;
 mod simulate;
 
 use quorate_api::definition::MachineSummary;
-use quorate_api::meaning::Exit;
+use quorate_api::status_codes::Exit;
 use quorate_client::{DiagramFormat, PageQuery};
 
 use crate::commands::machine::diagram::print_diagram;

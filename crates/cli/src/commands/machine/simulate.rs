@@ -1,7 +1,7 @@
 //! `quorate check --run`: simulates one instance without a cluster.
 
 use quorate::{Context, EntryId, Index, StateMachine, Term};
-use quorate_api::meaning::Exit;
+use quorate_api::status_codes::Exit;
 use quorate_machine::{Command, Definition, ProposeCommand, Registry, Reply, Trigger};
 use serde::Serialize;
 use serde_json::{Map, Value};

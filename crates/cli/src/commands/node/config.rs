@@ -1,7 +1,7 @@
 //! `quorate config dump`: shows the effective settings of a node.
 
 use quorate_api::cluster::SettingValue;
-use quorate_api::meaning::Exit;
+use quorate_api::status_codes::Exit;
 
 use crate::commands::node::server::{ServerArgs, load};
 use crate::error::CliError;

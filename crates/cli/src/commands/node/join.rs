@@ -11,8 +11,8 @@ use std::time::{Duration, Instant};
 
 use quorate::{Level, bind_listener};
 use quorate_api::cluster::{AddMember, ClusterStatus, MemberAdded};
-use quorate_api::meaning::Exit;
 use quorate_api::problem::WasApplied;
+use quorate_api::status_codes::Exit;
 use quorate_client::{AttemptErrorKind, Client, ClientConfig, ClientError, Endpoint};
 use quorate_server::{Listeners, Origin, ServerConfig};
 use quorate_tls::Tls;

@@ -3,7 +3,7 @@
 use std::path::{Path, PathBuf};
 
 use quorate::{Level, LevelTooNew};
-use quorate_api::meaning::Exit;
+use quorate_api::status_codes::Exit;
 use quorate_wal::RealDisk;
 use quorate_wal::inspect::{Detail, Finding, FindingState, Totals, inspect};
 use serde::Serialize;

@@ -7,7 +7,7 @@ use std::path::{Path, PathBuf};
 
 use quorate::ClusterId;
 use quorate::recovery::{DataLoss, NodeData, Recovered, Survey, Survivor};
-use quorate_api::meaning::Exit;
+use quorate_api::status_codes::Exit;
 use serde::Serialize;
 
 use crate::error::CliError;

@@ -4,7 +4,7 @@ use std::io::Read as _;
 use std::os::unix::fs::PermissionsExt as _;
 use std::path::{Path, PathBuf};
 
-use quorate_api::meaning::Exit;
+use quorate_api::status_codes::Exit;
 use quorate_server::{
     ConfigError, Override, RunningServer, Server, ServerConfig, StartError, init_telemetry,
 };

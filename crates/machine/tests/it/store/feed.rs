@@ -1,6 +1,6 @@
 //! The feed contains every change exactly once and in log order, even after a restart.
 
-use quorate_api::feed::{EventFilter, Place};
+use quorate_api::feed::{EventFilter, LogPosition};
 use quorate_api::history::HistoryKind;
 use quorate_machine::{Command, FeedEvent, Limits, QueryError, Registry, Reply, WebhookChange};
 use quorate_replica::state_machine::StateMachine;
@@ -22,13 +22,13 @@ fn text(event: &FeedEvent) -> String {
         HistoryKind::Rejected { .. } => panic!("the feed has no rejections"),
     };
     let record = event.record();
-    let Place { index, sub } = event.place();
+    let LogPosition { index, sub } = event.place();
     assert_eq!(record.index, index);
     format!("{index}.{sub} {}/{} {} r{}", event.machine, event.id, name(record.what), record.revision)
 }
 
 /// All events after a position, read in pages.
-fn read(registry: &Registry, mut place: Place, filter: &EventFilter) -> Vec<String> {
+fn read(registry: &Registry, mut place: LogPosition, filter: &EventFilter) -> Vec<String> {
     let mut all = Vec::new();
     loop {
         let page = registry.feed_after(place, filter, 2).unwrap();
@@ -41,9 +41,9 @@ fn read(registry: &Registry, mut place: Place, filter: &EventFilter) -> Vec<Stri
 }
 
 /// Returns the oldest position from which the event feed can still be read. Tries only the first position of each log entry.
-fn start(registry: &Registry) -> Place {
-    let exists = |place: &Place| registry.feed_after(*place, &EventFilter::default(), 1).is_ok();
-    (0..).map(|index| Place { index, sub: 0 }).find(exists).unwrap()
+fn start(registry: &Registry) -> LogPosition {
+    let exists = |place: &LogPosition| registry.feed_after(*place, &EventFilter::default(), 1).is_ok();
+    (0..).map(|index| LogPosition { index, sub: 0 }).find(exists).unwrap()
 }
 
 #[test]
@@ -79,7 +79,7 @@ fn each_change_appears_once_and_in_order() {
     assert_eq!(read(&driver.registry, first, &EventFilter::default()), all);
     let one = EventFilter { id: Some("1".into()), state: Some("Paid".into()), ..EventFilter::default() };
     assert_eq!(read(&driver.registry, first, &one), [all[3], all[6]]);
-    for place in [Place { index: 7, sub: 0 }, Place { index: 7, sub: 1 }] {
+    for place in [LogPosition { index: 7, sub: 0 }, LogPosition { index: 7, sub: 1 }] {
         let rest = read(&driver.registry, place, &EventFilter::default());
         assert_eq!(rest, all[5 + place.sub as usize..], "after {place:?}");
     }
@@ -104,16 +104,18 @@ fn eviction_is_the_same_after_a_restore() {
     let (first, everything) = (start(&driver.registry), EventFilter::default());
     let events = read(&driver.registry, first, &everything);
     assert!((10..20).contains(&events.len()) && events.last().unwrap().starts_with("601.0"), "{events:?}");
-    for (behind, place) in
-        [(events.len(), first), (3, Place { index: 598, sub: 0 }), (0, Place { index: 601, sub: 0 })]
-    {
+    for (behind, place) in [
+        (events.len(), first),
+        (3, LogPosition { index: 598, sub: 0 }),
+        (0, LogPosition { index: 601, sub: 0 }),
+    ] {
         assert_eq!(driver.registry.feed_len_after(place), behind as u64, "after {place:?}");
     }
-    let older = Place { index: first.index - 1, sub: 0 };
+    let older = LogPosition { index: first.index - 1, sub: 0 };
     assert_eq!(driver.registry.feed_after(older, &everything, 1), Err(QueryError::Gone));
 }
 
-fn webhook(url: &str, place: Option<Place>) -> Command {
+fn webhook(url: &str, place: Option<LogPosition>) -> Command {
     let (url, filter) = (url.to_owned(), EventFilter::default());
     let change = WebhookChange::Set { url, filter, is_paused: false, cluster: 7, place };
     Command::Webhook { name: "h".into(), change }
@@ -131,20 +133,23 @@ fn a_report_counts_only_until_an_operator_changes_the_webhook() {
         let webhook = webhooks.get("h").unwrap();
         (webhook.place, webhook.generation, webhook.error.clone())
     };
-    assert_eq!(at(&driver), (Place { index: 3, sub: 0 }, 4, None), "it gets what comes after it");
+    assert_eq!(at(&driver), (LogPosition { index: 3, sub: 0 }, 4, None), "it gets what comes after it");
     let report = |generation, index, error: Option<&str>| {
-        let (place, error) = (Place { index, sub: 0 }, error.map(str::to_owned));
+        let (place, error) = (LogPosition { index, sub: 0 }, error.map(str::to_owned));
         Command::Webhook { name: "h".into(), change: WebhookChange::Report { generation, place, error } }
     };
     driver.line("create lifecycle/d");
     assert_eq!(summary(&driver.apply(&report(4, 5, Some("no answer")))), "Done");
-    assert_eq!(at(&driver), (Place { index: 5, sub: 0 }, 4, Some("no answer".into())));
-    assert_eq!(summary(&driver.apply(&webhook("http://one", Some(Place { index: 2, sub: 0 })))), "Done");
+    assert_eq!(at(&driver), (LogPosition { index: 5, sub: 0 }, 4, Some("no answer".into())));
+    assert_eq!(
+        summary(&driver.apply(&webhook("http://one", Some(LogPosition { index: 2, sub: 0 })))),
+        "Done"
+    );
     assert_eq!(summary(&driver.apply(&report(4, 5, None))), "Unknown");
-    assert_eq!(at(&driver), (Place { index: 2, sub: 0 }, 7, None), "the operator has moved it back");
+    assert_eq!(at(&driver), (LogPosition { index: 2, sub: 0 }, 7, None), "the operator has moved it back");
     driver.apply(&report(7, 3, None));
     driver.apply(&report(7, 2, None));
-    assert_eq!(at(&driver).0, Place { index: 3, sub: 0 }, "a delivery is never undone");
+    assert_eq!(at(&driver).0, LogPosition { index: 3, sub: 0 }, "a delivery is never undone");
     let mut restored = Registry::new();
     restored.restore(&mut &*snapshot_bytes(&driver.registry)).unwrap();
     assert_eq!(restored.webhooks(), driver.registry.webhooks());
@@ -184,9 +189,9 @@ fn a_reader_within_an_entry_learns_that_its_next_event_is_gone() {
     }
     let gone = driver.registry.feed_start().unwrap();
     assert_eq!(gone.sub, 1);
-    let after = |sub| driver.registry.feed_after(Place { sub, ..gone }, &EventFilter::default(), 1);
+    let after = |sub| driver.registry.feed_after(LogPosition { sub, ..gone }, &EventFilter::default(), 1);
     assert_eq!(after(0), Err(QueryError::Gone));
-    assert_eq!(after(1).unwrap().events[0].place(), Place { sub: 2, ..gone });
+    assert_eq!(after(1).unwrap().events[0].place(), LogPosition { sub: 2, ..gone });
 }
 
 /// A snapshot splits the feed into records of about 64 KiB. A feed that spans several records must be restored completely.
@@ -215,9 +220,10 @@ fn a_report_about_a_removed_webhook_does_not_count_for_a_new_one_with_its_name()
     driver.apply(&webhook("http://one", None));
     let old = driver.registry.webhooks().get("h").unwrap().generation;
     driver.apply(&Command::Webhook { name: "h".into(), change: WebhookChange::Remove });
-    let place = Place { index: 1, sub: 0 };
+    let place = LogPosition { index: 1, sub: 0 };
     driver.apply(&webhook("http://two", Some(place)));
-    let change = WebhookChange::Report { generation: old, place: Place { index: 3, sub: 0 }, error: None };
+    let change =
+        WebhookChange::Report { generation: old, place: LogPosition { index: 3, sub: 0 }, error: None };
     assert_eq!(summary(&driver.apply(&Command::Webhook { name: "h".into(), change })), "Unknown");
     assert_eq!(driver.registry.webhooks().get("h").unwrap().place, place);
 }

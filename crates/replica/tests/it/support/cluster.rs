@@ -403,6 +403,7 @@ impl Cluster {
             node.log.extend(write.entries);
             node.inputs.push(Input::Persisted(write.number));
             let from = node.id;
+            #[expect(clippy::disallowed_methods, reason = "the test plays the disk")]
             for envelope in write.barrier.release(Durable::attest(write.number)) {
                 self.send(from, envelope.to, &PeerMessage::Raft(envelope));
             }

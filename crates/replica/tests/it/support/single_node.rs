@@ -146,6 +146,7 @@ impl SingleNode {
                     Effect::Send { to, message } => self.sent.push((to, message)),
                     Effect::Persist(write) => {
                         inputs.push(Input::Persisted(write.number));
+                        #[expect(clippy::disallowed_methods, reason = "the test plays the disk")]
                         let released = write.barrier.release(Durable::attest(write.number));
                         self.sent.extend(released.into_iter().map(|out| (out.to, PeerMessage::Raft(out))));
                     }

@@ -172,7 +172,7 @@ pub(crate) fn json_of(ask: &TestRequest, told: &TestResponse) -> (u16, Value) {
         serde_json::from_slice(&told.body).unwrap_or_else(|error| panic!("{error}: {ask:?} {told:?}"));
     if media_type == MEDIA_TYPE {
         let problem: Problem = serde_json::from_value(value.clone()).unwrap();
-        assert_eq!(problem.meaning().status, told.status, "the status of {value}");
+        assert_eq!(problem.status_codes().status, told.status, "the status of {value}");
         assert!(!problem.hint.is_empty(), "what to do next: {value}");
         let text = value.to_string();
         assert!(!text.contains("/tmp") && !text.contains(".rs:"), "nothing of the inside: {text}");

@@ -1,9 +1,9 @@
-//! HTTP status codes and exit codes. A [`Meaning`] pairs the status that the server sends with the CLI exit code. For the mappings,
-//! see [`RejectionCode::meaning`](crate::outcome::RejectionCode::meaning) and [`ProblemCode::meaning`](crate::problem::ProblemCode::meaning).
+//! HTTP status codes and exit codes. A [`StatusCodes`] pairs the status that the server sends with the CLI exit code. For the mappings,
+//! see [`RejectionCode::status_codes`](crate::outcome::RejectionCode::status_codes) and [`ProblemCode::status_codes`](crate::problem::ProblemCode::status_codes).
 
 /// The status and the exit code of a response.
 #[derive(Copy, Clone, PartialEq, Eq, Debug)]
-pub struct Meaning {
+pub struct StatusCodes {
     /// The HTTP status.
     pub status: u16,
     /// The CLI exit code.
@@ -40,6 +40,6 @@ impl Exit {
     }
 }
 
-pub(crate) const fn of(status: u16, exit: Exit) -> Meaning {
-    Meaning { status, exit }
+pub(crate) const fn of(status: u16, exit: Exit) -> StatusCodes {
+    StatusCodes { status, exit }
 }

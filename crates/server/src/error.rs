@@ -100,6 +100,7 @@ impl ApiError {
     }
 }
 
+#[expect(clippy::wildcard_enum_match_arm, reason = "the error is non-exhaustive")]
 impl From<ProposeError> for ApiError {
     fn from(error: ProposeError) -> Self {
         let mapping = match &error {
@@ -146,6 +147,7 @@ impl From<ReadError> for ApiError {
     }
 }
 
+#[expect(clippy::wildcard_enum_match_arm, reason = "the error is non-exhaustive")]
 impl From<ClusterError> for ApiError {
     fn from(error: ClusterError) -> Self {
         let mapping = match &error {
